@@ -4,11 +4,14 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::ExitCode;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::Args;
-use trefoil_status::cluster::{Node, Status};
-use trefoil_status::key::{Element, Excerpt, KeyView, Replica, StoredValue, Verdict, unescape};
+use trefoil_status::cluster::Status;
+use trefoil_status::key::{
+    Contrast, Element, Excerpt, KeyView, Replica, Request, StoredValue, Verdict, unescape,
+};
 use trefoil_status::text::{bytes, span, split_address, utc};
 use trefoil_wire::resp::client::Value;
 
@@ -20,6 +23,8 @@ use crate::target::{AskOptions, is_denial};
 
 /// The most characters of a value in the table of replicas.
 const CELL_CHARS_MAX: usize = 40;
+/// The longest wait for a page of a value, which is large, from a node that has just answered.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Options of `trefoil key`.
 #[derive(Args, Debug)]
@@ -40,7 +45,7 @@ The replicas are read at slightly different moments, so a write in between shows
 
 Exit codes:
   0  no replica is known to differ, also if the key does not exist
-  1  the replicas differ, or the key has siblings
+  1  the replicas differ, or the key has siblings or several types
   3  a replica has not answered, or a login or permission is refused
 
 Examples:
@@ -59,17 +64,11 @@ fn show(options: &KeyOptions) -> Result<u8> {
     let target = &options.ask.target;
     let (status, connector) = (crate::status::cluster_status(target)?, target.connector()?);
     let name = options.name.to_str().map_or_else(|| options.name.as_bytes().to_vec(), unescape);
-    let db = options.db.to_string();
-    let words = [b"INSPECT", &b"KEY"[..], db.as_bytes(), &name];
-    let mut ask = |nodes: &[&Node]| {
-        thread::scope(|scope| {
-            let (connector, words) = (&connector, &words);
-            let start = |node| scope.spawn(move || inspect(connector, node, words));
-            let threads = Vec::from_iter(nodes.iter().copied().map(start));
-            threads.into_iter().map(|it| it.join().expect("asking does not panic")).collect()
-        })
+    let ask = |requests: &[Request<'_>]| {
+        let reads_values = requests.iter().any(|(_, words)| words[1] == b"VALUE");
+        ask_all(&connector, requests, if reads_values { PAGE_TIMEOUT } else { DEFAULT_TIMEOUT })
     };
-    let view = KeyView::collect(&status, options.db, &name, &mut ask).map_err(|why| {
+    let view = KeyView::collect(&status, options.db, &name, &ask).map_err(|why| {
         if is_denial(&why) { target.explain(AskError::Refused(why)) } else { anyhow!(why) }
     })?;
     print(&match options.ask.json {
@@ -84,10 +83,21 @@ fn show(options: &KeyOptions) -> Result<u8> {
     })
 }
 
-fn inspect(connector: &Connector, node: &Node, words: &[&[u8]]) -> Result<Value, String> {
-    let (host, port) = split_address(&node.address).ok_or("its client address is not known")?;
-    let reply = connector.open(host, port).and_then(|mut it| it.ask_bytes(DEFAULT_TIMEOUT, words));
-    reply.map_err(reason)
+/// Sends each node its command, all at once.
+pub(crate) fn ask_all(
+    connector: &Connector,
+    requests: &[Request<'_>],
+    timeout: Duration,
+) -> Vec<Result<Value, String>> {
+    let ask = |(node, words): &Request<'_>| {
+        let (host, port) = split_address(&node.address).ok_or("its client address is not known")?;
+        let words = Vec::from_iter(words.iter().map(Vec::as_slice));
+        connector.open(host, port).and_then(|mut it| it.ask_bytes(timeout, &words)).map_err(reason)
+    };
+    thread::scope(|scope| {
+        let threads = Vec::from_iter(requests.iter().map(|it| scope.spawn(move || ask(it))));
+        threads.into_iter().map(|it| it.join().expect("asking does not panic")).collect()
+    })
 }
 
 fn page(view: &KeyView, status: &Status, look: Look) -> String {
@@ -120,10 +130,47 @@ fn page(view: &KeyView, status: &Status, look: Look) -> String {
             }
         }
     }
-    page += &format!("\n{}", line(tone(view.verdict), &view.summary));
+    let is_conflict = view.verdict == Verdict::Same && !view.siblings.is_empty();
+    let summary = line(if is_conflict { Tone::Warning } else { tone(view.verdict) }, &view.summary);
+    page += &format!("\n{summary}");
     let rows = Vec::from_iter(view.replicas.iter().map(replica_row));
     page += &look.table(["node", "role", "state", "lag", "copy", "holds"], &rows);
+    page.extend(view.replicas.iter().map(|it| differences(it, view, look)));
     page + &siblings(view, look)
+}
+
+fn differences(replica: &Replica, view: &KeyView, look: Look) -> String {
+    if replica.differences.is_empty() {
+        return String::new();
+    }
+    let is_set = replica.value.as_ref().is_some_and(|it| it.kind == "set");
+    let side = |value: &Option<Contrast>| match value {
+        None => (Tone::Warning, "absent".into()),
+        Some(_) if is_set => usual("present"),
+        Some(value) => usual(contrasted(value)),
+    };
+    let rows = Vec::from_iter(replica.differences.iter().map(|it| {
+        let offset = it.own.as_ref().zip(it.reference.as_ref()).map(|(own, _)| own);
+        let offset = offset.filter(|own| own.cut_before || it.name.is_none() && it.index.is_none());
+        let place = [
+            it.name.as_ref().map(contrasted),
+            it.index.map(|index| format!("index {index}")),
+            offset.map(|own| format!("byte {}", own.offset)),
+        ];
+        [usual(joined(place)), side(&it.own), side(&it.reference)]
+    }));
+    let title = format!("DIFFERENCES on {}", replica.display_name);
+    let table = look.table(["at", &replica.display_name, &view.reference], &rows);
+    let more = match replica.difference_count - rows.len() {
+        0 => String::new(),
+        left => look.paint(Tone::Faint, &format!("and {left} more")) + "\n",
+    };
+    format!("\n{}\n{table}{more}", look.paint(Tone::Strong, &title))
+}
+
+fn contrasted(Contrast { before, text, after, cut_before, cut, .. }: &Contrast) -> String {
+    let start = if *cut_before { "..." } else { "" };
+    start.to_owned() + &quoted(&Excerpt { text: format!("{before}{text}{after}"), cut: *cut })
 }
 
 fn siblings(view: &KeyView, look: Look) -> String {
@@ -131,13 +178,24 @@ fn siblings(view: &KeyView, look: Look) -> String {
     let mut page = String::new();
     for group in &view.siblings {
         let place = Some(&group.name).filter(|it| !it.text.is_empty());
-        let place = place.map_or(String::new(), |name| format!(" in {}", quoted(name)));
+        let whole = if group.kind.is_empty() { " between types" } else { "" };
+        let place = place.map_or(whole.into(), |name| format!(" in {}", quoted(name)));
         page += &format!("\n{}", line(Tone::Warning, &format!("CONFLICT{place}")));
         for sibling in &group.values {
             let (region, at) = (sibling.region.as_deref().unwrap_or("?"), sibling.at_ms);
             let at = at.map_or(String::new(), |ms| format!(" at {}", utc_with_millis(ms)));
-            page += &line(Tone::Usual, &format!("{} from {region}{at}", quoted(&sibling.value)));
-            let step = sibling.command.as_deref().unwrap_or("write the value again");
+            let kind = sibling.kind.as_ref().map_or(String::new(), |kind| format!("{kind} "));
+            let value = quoted(&sibling.value);
+            page += &line(Tone::Usual, &format!("{kind}{value} from {region}{at}"));
+            if let Some(it) = sibling.contrast.as_ref().filter(|it| !it.is_whole()) {
+                let text = format!("  Differs at byte {}: {}", it.offset, contrasted(it));
+                page += &line(Tone::Usual, &text);
+            }
+            let step = sibling.command.as_deref().unwrap_or(match sibling.kind {
+                Some(_) if group.values.last() == Some(sibling) => "write to it",
+                Some(_) => "delete the key, and write the value again from CONFLICT LOG",
+                None => "write the value again",
+            });
             page += &line(Tone::Faint, &format!("  To keep it: {step}"));
         }
     }

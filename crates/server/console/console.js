@@ -2,6 +2,7 @@
 
 /** @import { LagHistory, Status } from "./status.js" */
 import * as api from "./api.js";
+import { recentConflicts } from "./conflicts.js";
 import * as details from "./details.js";
 import { byId, html, render } from "./dom.js";
 import { markList, marks } from "./events.js";
@@ -35,7 +36,7 @@ const PANELS = {
   scrub: details.scrub,
   guarantee: details.guarantee,
   failovers: details.failovers,
-  conflicts: details.conflicts,
+  conflicts: recentConflicts,
   "cross-slot": details.crossSlot,
   hints: details.hints,
   backups: details.backups,

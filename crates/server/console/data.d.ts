@@ -1,13 +1,31 @@
-// The answers of /api/node, /api/keys, /api/key and /api/top. Users' bytes arrive escaped, and are untrusted text.
+// The answers of /api/node, /api/keys, /api/key, /api/conflicts and /api/top. Users' bytes arrive escaped, and are untrusted text.
+
+import type { Conflict } from "./status.js";
 
 export interface Excerpt {
   text: string;
   cut: boolean;
 }
 
-export interface KeyPage {
-  keys: { name: Excerpt; type: string }[];
+export interface Contrast {
+  offset: number;
+  before: string;
+  text: string;
+  after: string;
+  "cut-before": boolean;
+  cut: boolean;
+}
+
+export interface ConflictPage {
+  conflicts: Conflict[];
   cursor: string | null;
+  missing: string[];
+}
+
+export interface KeyPage {
+  keys: { name: Excerpt; type: string; length: number | null; end: string | null; ref: string | null }[];
+  cursor: string | null;
+  sources: { name: string; stale: string | null }[];
 }
 
 export interface KeyView {
@@ -45,13 +63,25 @@ export interface Replica {
   "lag-records": number | null;
   verdict: "same" | "similar" | "unknown" | "differs";
   detail: string;
+  differences: { name: Contrast | null; index: number | null; own: Contrast | null; reference: Contrast | null }[];
+  "difference-count": number;
   value: StoredValue | null;
 }
 
 export interface SiblingGroup {
   type: string;
   name: Excerpt;
-  values: { region: string | null; "at-ms": number | null; value: Excerpt; command: string | null }[];
+  values: Sibling[];
+}
+
+export interface Sibling {
+  region: string | null;
+  "at-ms": number | null;
+  type: string | null;
+  value: Excerpt;
+  length: number | null;
+  contrast: Contrast | null;
+  command: string | null;
 }
 
 export interface Part<Row> {

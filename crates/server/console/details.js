@@ -1,9 +1,8 @@
-// The panels about the data: guarantee, failovers, conflicts, cross-slot calls, hints, backups, scrubbing and
-// shard placement.
+// The panels about the data: guarantee, failovers, cross-slot calls, hints, backups, scrubbing and shard placement.
 
 /** @import { Failover, Group, Receipt, ScrubCheck, Shard, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
-import { badge, empty, fact, heading, html, link, literal, table, withAttributes } from "./dom.js";
+import { badge, empty, fact, heading, html, literal, table, withAttributes } from "./dom.js";
 import { UNKNOWN, bytes, count, date, displayName, duration, plural } from "./format.js";
 
 /**
@@ -115,35 +114,6 @@ export function failovers(status) {
   return [
     heading("Failover history", "Newest first"),
     html("div.scroll", html("ol.timeline", events), others.map((receipt) => receiptBlock(receipt, status))),
-  ];
-}
-
-const REPORTED_KEY_BYTES = 256;
-
-/** @type {Record<string, string | undefined>} */
-const DUPLICATES = { "duplicate-pop": "popped twice", "duplicate-lock": "granted twice" };
-
-/** @param {Status} status */
-export function conflicts({ conflicts }) {
-  if (!conflicts) return null;
-  const rows = conflicts.recent.map((conflict) => [
-    [
-      // The status has cut long names, and has replaced bytes that are not UTF-8.
-      conflict.key.includes("\ufffd") || new TextEncoder().encode(conflict.key).length >= REPORTED_KEY_BYTES
-        ? literal(conflict.key)
-        : link("key", { name: conflict.key.replaceAll("\\", "\\\\"), db: String(conflict.db) }, literal(conflict.key)),
-      conflict.field && html("small", "field ", literal(conflict.field)),
-      conflict.kind !== "value" && html("small", DUPLICATES[conflict.kind] ?? conflict.kind),
-    ],
-    String(conflict.db),
-    literal(conflict["kept-region"]),
-    literal(conflict["lost-region"]),
-    date(conflict["kept-at-ms"]),
-  ]);
-  const none = empty(conflicts.total ? "This node's conflict log is empty." : "No value has lost to a concurrent write.");
-  return [
-    heading("Recent conflicts", conflicts.total > 0 && `${count(conflicts.total)} in total`),
-    rows.length ? table(["Key", ">DB", "Kept", "Lost", "Written"], rows) : none,
   ];
 }
 

@@ -107,7 +107,7 @@ export function overview(status) {
       figure("Execution time, p99", micros(largest(loads.map((load) => load["p99-us"])))),
       figure("Hit rate", percent(hitRate(loads))),
       figure("Errors / s", rate(errors), errors ? "warn" : "plain"),
-      status.conflicts && figure("Conflicts so far", status.conflicts.total ? link("keys", {}, count(status.conflicts.total)) : "0"),
+      status.conflicts && figure("Conflicts so far", status.conflicts.total ? link("conflicts", {}, count(status.conflicts.total)) : "0"),
     ),
   ];
 }

@@ -1,9 +1,10 @@
 // Shows the page that the URL's fragment names, such as `#key?name=cart`, and fetches what only that page needs.
 
-/** @import { KeyPage, KeyView, NodeDetails, Top } from "./data.js" */
+/** @import { ConflictPage, KeyPage, KeyView, NodeDetails, Top } from "./data.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { Failure } from "./api.js" */
 import { get } from "./api.js";
+import { conflictList } from "./conflicts.js";
 import { button, byId, html, render } from "./dom.js";
 import { keyList, keyView } from "./keys.js";
 import { manual } from "./manual.js";
@@ -12,6 +13,7 @@ import { topView } from "./top.js";
 
 /** A node may itself wait for other nodes. */
 const TIMEOUT_MS = 20_000;
+const TITLES = new Map([[403, "Not shown"], [404, "Not found"]]);
 
 /**
  * @typedef {object} Page
@@ -26,6 +28,7 @@ const PAGES = new Map(/** @type {[string, Page][]} */ ([
   ["node", { tab: "node", path: "/api/node", view: (body) => nodeDetails(/** @type {NodeDetails} */ (body)) }],
   ["keys", { tab: "keys", path: "/api/keys", view: (body, query) => keyList(/** @type {KeyPage} */ (body), query) }],
   ["key", { tab: "keys", path: "/api/key", view: (body) => keyView(/** @type {KeyView} */ (body)) }],
+  ["conflicts", { tab: "keys", path: "/api/conflicts", view: (body, query) => conflictList(/** @type {ConflictPage} */ (body), query) }],
   ["top", { tab: "top", path: "/api/top", view: (body) => topView(/** @type {Top} */ (body)) }],
   ["manual", { tab: "manual", path: "/console/troubleshooting.md", view: (body, query) => manual(String(body), query.get("entry")) }],
 ]));
@@ -43,7 +46,7 @@ function refusal({ code, error }) {
   const needsUser = code === 401 || error.startsWith("NOPERM");
   return html(
     `div.alert.${code === 403 ? "warn" : "bad"}`,
-    html("strong", code === 403 ? "Not shown" : "No answer"),
+    html("strong", TITLES.get(code) ?? "No answer"),
     html("p", error),
     html("p", needsUser ? button("log-in", "Log in as another user") : button("refresh", "Try again")),
   );

@@ -197,7 +197,12 @@ export interface Conflict {
   kind: string;
   db: number;
   key: string;
+  "key-cut": boolean;
+  "key-ref": string | null;
   field: string;
+  state: "open" | "resolved" | null;
+  "kept-type": string | null;
+  "lost-type": string | null;
   "kept-region": string;
   "kept-at-ms": number;
   "lost-region": string;

@@ -9,6 +9,7 @@
 mod answer;
 #[expect(missing_docs, reason = "most fields are JSON keys; see docs/formats/status.md")]
 pub mod cluster;
+pub mod conflicts;
 mod counters;
 mod decode;
 mod home_figures;

@@ -99,6 +99,10 @@ def test_single_leader_shows_lag_and_failover(page, world, tmp_path):
     new = page.locator("#failovers li .literal").nth(1).inner_text()
     expect(page.locator("#events")).to_contain_text(f"Failover from {old} to {new}")
     expect(page.locator("#topology .node.leader.good .name")).to_have_text(new)
+    expect(page.locator("#alerts strong", has_text=old).first).to_contain_text(
+        f"it was the leader until {new} took over"
+    )
+    expect(page.locator("#nodes tr", has_text=old).locator("[data-label='Records behind']")).to_have_text("–")
 
     watched.kill()
     expect(page.locator("#notice")).to_contain_text("No status from")

@@ -5,6 +5,7 @@ import re
 from urllib.parse import urlencode
 
 import pytest
+import redis
 from clusters import until
 from conftest import free_port
 from harness.clients.browser import browser, page  # noqa: F401
@@ -91,6 +92,11 @@ def test_each_node_shows_a_user_only_what_the_matching_command_would(world, tmp_
     leader.ask("ACL", "SETUSER", "u3", "+inspect")
     until(lambda: "All 2 replicas agree" in trefoil("key", "app:text", *login, code=None), "the permission")
     assert not marks(trefoil("key", "app:hash", *login, code=3))
+    with leader.one(username="u3", password="pw") as reader:
+        assert marks(str(reader.execute_command("INSPECT", "VALUE", 0, "app:text", 0))) == {"text"}
+        for key in ("app:hash", "MARK-name"):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                reader.execute_command("INSPECT", "VALUE", 0, key, 0)
 
 
 def test_another_origin_and_an_open_listener_get_no_data(page, world, tmp_path):
@@ -156,6 +162,9 @@ def test_values_are_bounded_text_and_are_not_disturbed(page, world):
         ("key?name=a&db=16", 400),
         ("keys?cursor=x", 400),
         ("keys?a=1", 400),
+        ("key?ref=x", 400),
+        ("key?ref=0-1", 404),
+        ("conflicts?cursor=1-2", 400),
         ("node?name=x", 404),
     ):
         assert get(node, f"/api/{route}")[0] == code, route
@@ -166,6 +175,10 @@ def test_values_are_bounded_text_and_are_not_disturbed(page, world):
     expect(page.locator("#keys-data tbody a")).to_have_text([HOSTILE_TEXT])
     page.locator("#keys-data tbody a").press("Enter")
     expect(page.locator("#key-data h1, .preview .values")).to_have_text([HOSTILE_TEXT] * 2)
+    node.ask("MSET", "n" * 100_000 + ":1", "first", "n" * 100_000 + ":2", "second")
+    visit(page, node, "#keys?prefix=nnn")
+    page.locator("#keys-data").get_by_role("link", name=":2").click()
+    expect(page.locator(".preview .values")).to_have_text("second")
     with node.one(client_name="<script>") as named:
         named.execute_command("SET", HOSTILE, 1)
         page.get_by_role("link", name="Nodes").click()

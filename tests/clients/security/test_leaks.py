@@ -26,10 +26,10 @@ REPORTS = [
     *("CHANGES SLOT LIST", "KEYSPACE INFO", "CLUSTER INFO", "HINTS", "INSPECT SCAN 0 0 MARK"),
     *("INFO everything", "MEMORY STATS", "MEMORY DOCTOR", "LATENCY DOCTOR"),
 ]
-REGION_REPORTS = ["CONFLICT LIST -1", "CONFLICT LOG -1", "MEMBER LIST", "CLUSTER VIEW"]
+REGION_REPORTS = ["CONFLICT LIST -1", "INSPECT CONFLICTS 0", "CONFLICT LOG -1", "MEMBER LIST", "CLUSTER VIEW"]
 GRANTS = "+replication|status +replication|receipts +replication|promise +replication|lag +replication|scrub"
 GRANTS += " +conflict +changes +keyspace|info +member|list +cluster|info +cluster|view +hints +inspect|scan +info"
-GRANTS += " +memory +latency|doctor +role"
+GRANTS += " +inspect|conflicts +memory +latency|doctor +role"
 TENANT = f"~app:* &* +@read +@connection +@pubsub -@dangerous {GRANTS}"
 TENANT += " +hotkeys +inspect|memory +inspect|activity"
 QUERIES = {"/api/key": "?name=MARK-string"}
@@ -141,7 +141,7 @@ def test_regions_show_no_marker_to_a_limited_user_or_a_visitor(tmp_path):
 
         planted = "string hash field zset member local wait pattern stream setting"
         seen = search(port, tmp_path / "data/node-0/output.log", planted, REPORTS + REGION_REPORTS)
-        assert "app:own" in str(seen["CONFLICT LOG -1"])
+        assert all("app:own" in str(seen[it]) for it in ("CONFLICT LOG -1", "tenant /api/conflicts"))
         # Everybody learns what is wrong.
         for place in ("--json", "tenant /api/status", "visitor /api/status"):
             status = json.loads(seen[place])

@@ -12,10 +12,9 @@ use trefoil_status::record::{Record, text};
 use trefoil_status::text::split_address;
 use trefoil_status::top::{Activity, Memory, Request, Top, parse_prefix};
 use trefoil_wire::address::join;
-use trefoil_wire::resp::client::Value;
 
-use crate::all_nodes::reason;
-use crate::connection::{AskError, Connector};
+use crate::connection::AskError;
+use crate::key::ask_all;
 use crate::output::{Reader, print};
 use crate::paint::{Look, Tone};
 use crate::status::{cluster_status, framed};
@@ -58,7 +57,7 @@ pub(crate) fn run(options: &TopOptions) -> Result<()> {
     let mut look_once = || -> Result<String> {
         let target = &options.ask.target;
         let (status, connector) = (status_behind(target)?, target.connector()?);
-        let mut ask = |requests: &[Request<'_>]| ask_all(&connector, requests);
+        let mut ask = |requests: &[Request<'_>]| ask_all(&connector, requests, TIMEOUT);
         let activity = Activity::collect(&status, prefix, &mut ask);
         walked.take_if(|(_, stale_at)| Instant::now() >= *stale_at);
         let (memory, _) = walked.get_or_insert_with(|| {
@@ -118,16 +117,4 @@ fn leader_of_proxy(target: &Target) -> Result<String> {
     let name = if target.connector()?.tls.is_some() { "tls-port" } else { "port" };
     let port = Record::new(&ports).text(name).parse().ok().filter(|port| *port > 0);
     Ok(join(host, port.with_context(|| format!("the leader has no {name}; name a node instead"))?))
-}
-
-fn ask_all(connector: &Connector, requests: &[Request<'_>]) -> Vec<Result<Value, String>> {
-    let ask = |(node, words): &Request<'_>| {
-        let (host, port) = split_address(&node.address).ok_or("its client address is not known")?;
-        let words = Vec::from_iter(words.iter().map(Vec::as_slice));
-        connector.open(host, port).and_then(|mut it| it.ask_bytes(TIMEOUT, &words)).map_err(reason)
-    };
-    thread::scope(|scope| {
-        let threads = Vec::from_iter(requests.iter().map(|it| scope.spawn(move || ask(it))));
-        threads.into_iter().map(|it| it.join().expect("asking does not panic")).collect()
-    })
 }

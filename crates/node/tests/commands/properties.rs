@@ -116,8 +116,8 @@ const TRAITS: &[(Traits, &str)] = &[
     (Traits::GATEWAY_PROTOCOL, "quit mc.noop"),
     (
         Traits::DESCRIBES_NODE,
-        "info client|list config|get slowlog|get inspect|activity inspect|key inspect|memory \
-         inspect|scan",
+        "info client|list config|get slowlog|get inspect|activity inspect|conflicts inspect|key \
+         inspect|memory inspect|name inspect|scan inspect|value",
     ),
     (
         Traits::MIGRATION,
@@ -202,7 +202,8 @@ const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
     ),
     (
         AclExemption::Stream,
-        "session|author session|outcome inspect|activity inspect|key inspect|memory inspect|scan",
+        "session|author session|outcome inspect|activity inspect|conflicts inspect|key \
+         inspect|memory inspect|name inspect|scan inspect|value",
     ),
     (AclExemption::PeerOrDelegated, "session|routing"),
     (AclExemption::SlotAppender, "changes|slot"),

@@ -32,6 +32,7 @@ const INDEX: &str = "Trefoil\n\n\
     /api/node         a node's commands, clients and settings; takes ?name=\n\
     /api/keys         a page of keys; takes ?prefix=&db=&cursor=\n\
     /api/key          a key on each of its replicas; takes ?name=&db=\n\
+    /api/conflicts    a page of the conflict logs; takes ?cursor=\n\
     /api/top          what uses the memory and the time; takes ?prefix=\n\
     /api/nodes        healthy nodes; takes ?role=&region=&max-lag-ms=\n\
     /api/targets      the same for Prometheus's HTTP service discovery\n";
@@ -161,6 +162,7 @@ impl Answers {
             "/api/node" => self.data(request, data::node),
             "/api/keys" => self.data(request, data::keys),
             "/api/key" => self.data(request, data::key),
+            "/api/conflicts" => self.data(request, data::conflicts),
             "/api/top" => self.data(request, data::top),
             "/api/nodes" => self.discover(request, Status::select_nodes),
             "/api/targets" => self.discover(request, Status::select_targets),

@@ -22,6 +22,7 @@ const FILES: &[(&str, &[u8])] = files![
     "console.css",
     "console.js",
     "api.js",
+    "conflicts.js",
     "details.js",
     "dom.js",
     "events.js",

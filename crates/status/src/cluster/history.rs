@@ -81,7 +81,7 @@ pub(super) fn receipts(
 pub(super) fn conflicts(answers: &[&Answer]) -> Conflicts {
     let mut recent: Vec<_> = answers.iter().flat_map(|it| it.report.conflicts.clone()).collect();
     recent.sort_by(|a, b| b.cmp(a));
-    recent.dedup();
+    recent.dedup_by(|next, kept| kept.is_same(next).then(|| kept.absorb(next)).is_some());
     recent.truncate(CONFLICTS_MAX);
     let total = answers.iter().map(|answer| answer.report.process.region_conflicts).max();
     Conflicts { total: total.unwrap_or(0), recent, duplicates: duplicated_keys(answers) }

@@ -3,8 +3,11 @@
 use serde::Serialize;
 use trefoil_wire::resp::client::Value;
 
-use super::Excerpt;
+use super::{Contrast, Excerpt};
+use crate::decode::decode;
 use crate::record::Record;
+
+pub(super) const OTHER_VALUE: &str = "other value";
 
 /// What one node holds.
 #[derive(Clone, Debug)]
@@ -44,6 +47,7 @@ pub struct Element {
 /// The concurrent values of a string, or of one field or element.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct SiblingGroup {
+    /// It is empty for a conflict between types.
     #[serde(rename = "type")]
     pub kind: String,
     /// The field, member or path. It is empty for a whole string.
@@ -58,7 +62,14 @@ pub struct SiblingGroup {
 pub struct Sibling {
     pub region: Option<String>,
     pub at_ms: Option<u64>,
+    /// Set only in a conflict between types. The value of a collection lists its first elements.
+    #[serde(rename = "type")]
+    pub kind: Option<String>,
     pub value: Excerpt,
+    /// The bytes of the value.
+    pub length: Option<u64>,
+    /// Where it differs from the most similar sibling.
+    pub contrast: Option<Contrast>,
     /// The command that keeps this value, if one command can.
     pub command: Option<String>,
 }
@@ -105,7 +116,7 @@ impl Held {
             && own.preview.first().map(|it| &it.value)
                 != theirs.preview.first().map(|it| &it.value);
         let found = [
-            (own.length != theirs.length || has_other_digest || has_other_start, "other value"),
+            (own.length != theirs.length || has_other_digest || has_other_start, OTHER_VALUE),
             (own.deadline_ms != theirs.deadline_ms, "other deadline"),
             (self.siblings != other.siblings, "other siblings"),
         ];
@@ -124,6 +135,9 @@ impl SiblingGroup {
             region: row.said("region"),
             at_ms: row.number("at-ms"),
             value: Excerpt::of_field(row, "value").unwrap_or_default(),
+            kind: row.said("type"),
+            length: row.number("length"),
+            contrast: row.get("contrast").map(decode),
             command: None,
         };
         SiblingGroup {

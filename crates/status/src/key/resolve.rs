@@ -1,22 +1,23 @@
 //! The shell commands that resolve a conflict in favor of one sibling.
 
-use super::{Excerpt, KeyView, SiblingGroup};
+use super::{KeyView, Sibling, SiblingGroup};
 use crate::cluster::{Status, quote};
 
-/// The command that keeps `value`. `None` if no command sets just this part of the key, or if the
+/// The command that keeps a sibling. `None` if no command sets just this part of the key, or if the
 /// command would have to contain a text that is cut.
 pub(super) fn command(
     status: &Status,
     view: &KeyView,
     group: &SiblingGroup,
-    value: &Excerpt,
+    Sibling { kind, value, .. }: &Sibling,
 ) -> Option<String> {
     let is_visible = view.value.as_ref().is_some_and(|it| it.kind == group.kind);
-    if !is_visible || group.name.cut || value.cut {
+    if !(is_visible || kind.is_some()) || group.name.cut || value.cut {
         return None;
     }
     let (key, name, value) = (view.key.as_str(), group.name.text.as_str(), value.text.as_str());
     let (verb, words) = match group.kind.as_str() {
+        "" if kind.as_deref() == Some("string") => ("SET", vec![key, value]),
         "string" if name.is_empty() => ("CONFLICT RESOLVE", vec![key, value]),
         "hash" => ("CONFLICT RESOLVE", vec![key, name, value]),
         // The siblings of an object or array hold only its brackets.

@@ -359,6 +359,33 @@ pub(crate) struct Conflict {
     #[serde(rename(deserialize = "name"))]
     field: String,
     pub(crate) kind: String,
+    key_cut: bool,
+    /// The `ref` for `/api/key`, if `key` is not the exact name.
+    key_ref: Option<String>,
+    kept_type: Option<String>,
+    lost_type: Option<String>,
+    /// `open` or `resolved`. A duplicate has no state.
+    state: Option<String>,
+}
+
+impl Conflict {
+    /// Takes the state of the same conflict on another node. It is open while any replica says so.
+    pub(crate) fn absorb(&mut self, other: &Conflict) {
+        // `open` sorts before `resolved`.
+        self.state = self.state.iter().chain(&other.state).min().cloned();
+    }
+
+    /// Whether two nodes describe the same conflict. Release 0.5.0 reports only these fields.
+    pub(crate) fn is_same(&self, other: &Conflict) -> bool {
+        let times = |it: &Conflict| (it.kept_at_ms, it.lost_at_ms, it.db);
+        let texts = |it: &'_ Conflict| {
+            [&it.kept_region, &it.lost_region, &it.key, &it.field, &it.kind].map(String::clone)
+        };
+        let refs = self.key_ref.as_ref().zip(other.key_ref.as_ref());
+        times(self) == times(other)
+            && texts(self) == texts(other)
+            && refs.is_none_or(|(a, b)| a == b)
+    }
 }
 
 /// A key of which two replicas have recently popped the same element, or granted the same lock.

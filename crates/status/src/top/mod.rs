@@ -10,6 +10,7 @@ use serde::Serialize;
 use trefoil_wire::resp::client::Value;
 
 use crate::cluster::Node;
+pub use crate::key::Request;
 use crate::key::{Excerpt, escape, unescape};
 pub use activity::{Activity, BusyClient, BusyKey, Rates};
 pub use heavy_hitters::{Cost, HeavyHitters, Metric};
@@ -19,10 +20,8 @@ pub use prefixes::Prefix;
 /// The longest prefix that can be asked for, and the most bytes that are shown of a name.
 pub const NAME_BYTES_MAX: usize = 1_024;
 
-/// A command for one node. A node takes about a second to answer it.
-pub type Request<'a> = (&'a Node, Vec<Vec<u8>>);
-
-/// Sends the commands at once, and returns each one's reply or error in the same order.
+/// Sends the commands at once, and returns each one's reply or error in the same order. A
+/// node takes about a second to answer.
 pub type Ask<'a> = &'a mut dyn FnMut(&[Request<'_>]) -> Vec<Result<Value, String>>;
 
 /// The answer of `/api/top` and `trefoil top --json`.

@@ -4,6 +4,7 @@
 mod duplicates;
 mod held;
 mod hidden;
+mod open;
 
 use std::collections::VecDeque;
 
@@ -14,6 +15,7 @@ use crate::record::{ClaimKind, DecodeError, Note};
 pub use duplicates::{Duplicate, DuplicatedKey, Duplicates};
 pub(crate) use held::Alert;
 use held::HeldAlerts;
+pub use open::TypedValue;
 
 /// The size of a conflict, excluding its names and values.
 const HEAD_BYTES: usize = 200;
@@ -123,6 +125,15 @@ impl Conflict {
     pub fn public_name(&self) -> &[u8] {
         let is_pop = self.duplicate.is_some_and(|it| it.kind == ClaimKind::Pop);
         if is_pop { b"" } else { &self.name }
+    }
+
+    /// A copy without its values, to work on after the log's lock is released.
+    #[must_use]
+    pub fn without_values(&self) -> Conflict {
+        let Conflict { table, key, name, kept, lost, types, duplicate } = self;
+        let [kept, lost] = [kept, lost].map(|write| Write::new(write.dot, Box::default()));
+        let (key, name, types) = (key.clone(), name.clone(), types.clone());
+        Conflict { table: *table, key, name, kept, lost, types, duplicate: *duplicate }
     }
 
     /// The bytes that it counts for in the log.

@@ -3,6 +3,7 @@
 //! Siblings stay stored until a client overwrites them, and a handler only computes a view of them.
 //! Replicas therefore converge even if the handler changes.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use trefoil_clock::Dot;
@@ -87,16 +88,21 @@ impl Handler {
 
 /// Converts a write's value to its client-visible form.
 pub(crate) fn shown(place: &Place, write: &Write) -> Write {
-    let held = &write.value;
-    let value = match place {
+    Write { value: shown_bytes(place, &write.value).into(), ..*write }
+}
+
+/// The value of [`shown`], without a copy where that is possible.
+pub(crate) fn shown_bytes<'w>(place: &Place, held: &'w [u8]) -> Cow<'w, [u8]> {
+    match place {
         _ if place.is_patch() => super::patch::bytes_of(held).into(),
         Place::In(Kind::String, _) => item::unwrap(held).0.into(),
         Place::In(Kind::Hash, _) => field_of_bytes(held).0.into(),
         Place::In(Kind::SortedSet, _) => {
             score_of_bytes(held).value().to_string().into_bytes().into()
         }
-        Place::In(Kind::Other(other), name) => other.display(name, held).unwrap_or_default().into(),
-        _ => held.clone(),
-    };
-    Write { value, ..*write }
+        Place::In(Kind::Other(other), name) => {
+            other.display(name, held).unwrap_or_default().to_vec().into()
+        }
+        _ => held.into(),
+    }
 }

@@ -70,7 +70,7 @@ pub(crate) use claims::KeyClaim;
 pub use codec::{clock_of_bytes, clock_to_bytes};
 pub(crate) use codec::{put_clock, put_sums, sums_of_bytes, sums_to_bytes};
 pub(crate) use conflicts::Alert;
-pub use conflicts::{Conflict, Conflicts, Duplicate, DuplicatedKey, Duplicates};
+pub use conflicts::{Conflict, Conflicts, Duplicate, DuplicatedKey, Duplicates, TypedValue};
 pub use context::RecordContext;
 pub(crate) use deferred::{Folded, NewWrite, WriteDetails};
 use effects::PlaceValue;

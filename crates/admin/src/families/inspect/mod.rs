@@ -5,11 +5,13 @@
 //! commands, which is why the console's streams need no rule for INSPECT itself.
 
 mod activity;
+mod conflicts;
 mod console;
 mod key;
 mod memory;
 mod preview;
 mod scan;
+mod value;
 
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits, parse_u64,
@@ -36,12 +38,15 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     },
     run: container,
     subcommands: &[
-        activity::ACTIVITY,
-        console::CONSOLE,
         HELP,
+        activity::ACTIVITY,
+        conflicts::CONFLICTS,
+        console::CONSOLE,
         key::KEY,
         memory::MEMORY,
+        scan::NAME,
         scan::SCAN,
+        value::VALUE,
     ],
 }];
 
@@ -57,6 +62,7 @@ const SUBCOMMAND: Spec = Spec {
 };
 
 const DB: Arg = Arg::required("db", ArgKind::Integer);
+const KEY_NAME: Arg = Arg::required("key", ArgKind::String);
 const PREFIX: Arg = Arg::required("prefix", ArgKind::String);
 
 /// The longest that a call takes if it runs over several turns.
@@ -98,6 +104,7 @@ fn require_data(call: &NodeCall<'_>) -> Result<(), CommandError> {
     }
 }
 
+const INVALID_CURSOR: CommandError = CommandError::Other("ERR invalid cursor");
 const OUT_OF_RANGE: CommandError = CommandError::Other("ERR DB index is out of range");
 
 const HELP: Command<NodeHandler> = help(|call| {
@@ -107,14 +114,20 @@ const HELP: Command<NodeHandler> = help(|call| {
             "INSPECT <subcommand> [<arg> ...]. Subcommands are:",
             "ACTIVITY <milliseconds> <prefix>",
             "    Count this node's commands by key and by client for a moment.",
+            "CONFLICTS <cursor>",
+            "    List a page of this node's conflict log, without values. The first cursor is 0.",
             "CONSOLE [<host>]",
             "    Return the web console's address, with its access token.",
             "KEY <db> <key>",
             "    Describe this node's copy of a key, which may be stale or uncommitted.",
             "MEMORY <cursor> <prefix> [<partition> ...]",
             "    Return this node's largest keys that have a prefix, and a sample of them all.",
+            "NAME <db> <ref>",
+            "    Return the whole name of a key that SCAN or CONFLICTS has cut.",
             "SCAN <db> <cursor> <prefix>",
             "    List some of this node's keys that have a prefix.",
+            "VALUE <db> <key> <cursor>",
+            "    Return a part of this node's copy of a value. The first cursor is 0.",
             "HELP",
             "    Show this help.",
         ],

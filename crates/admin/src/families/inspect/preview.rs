@@ -15,12 +15,12 @@ use crate::families::fields::Fields;
 
 const ELEMENTS_MAX: usize = 20;
 /// The most bytes of one name or value.
-const TEXT_BYTES_MAX: usize = 1_024;
+pub(super) const TEXT_BYTES_MAX: usize = 1_024;
 /// A larger value gets no digest, which is computed under the key's lock.
 const DIGEST_BYTES_MAX: usize = 256 << 10;
 const DIGEST_ELEMENTS_MAX: u64 = 2_000;
 /// A larger JSON document gets no preview, because a walk copies each part that it visits.
-const JSON_BYTES_MAX: usize = 4 << 20;
+pub(super) const JSON_BYTES_MAX: usize = 4 << 20;
 
 /// The start of a text, and whether there is more.
 pub(super) fn cut(bytes: &[u8]) -> Fields {
@@ -68,7 +68,8 @@ impl Preview {
 
     fn add_stream(&mut self, stream: &Stream) {
         for entry in stream.ascending(StreamId::MIN).take(ELEMENTS_MAX) {
-            _ = self.add(Some(entry.id().to_string().as_bytes()), &entry_text(entry));
+            _ = self
+                .add(Some(entry.id().to_string().as_bytes()), &entry_text(entry, TEXT_BYTES_MAX));
         }
     }
 
@@ -89,13 +90,13 @@ impl Preview {
     }
 }
 
-/// An entry's fields and values, up to just beyond what is shown.
-fn entry_text(entry: StreamEntry<'_>) -> Vec<u8> {
+/// An entry's fields and values, up to just beyond `bytes_max`.
+pub(super) fn entry_text(entry: StreamEntry<'_>, bytes_max: usize) -> Vec<u8> {
     let mut text = Vec::new();
-    for (name, value) in entry.fields().take(TEXT_BYTES_MAX) {
+    for (name, value) in entry.fields().take(bytes_max) {
         let separator = if text.is_empty() { &b""[..] } else { b", " };
         for part in [separator, name, b"=", &value.to_bytes()] {
-            let room = TEXT_BYTES_MAX + 1 - text.len();
+            let room = bytes_max + 1 - text.len();
             text.extend_from_slice(&part[..part.len().min(room)]);
         }
     }

@@ -10,6 +10,7 @@ use trefoil_config::region_map::RegionMap;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::merging::state::check_handler;
+use trefoil_status::key::KeyRef;
 use trefoil_store::Kind;
 use trefoil_store::collection::Field;
 use trefoil_store::crdt::{Conflict, DuplicatedKey, Write};
@@ -296,19 +297,36 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
 /// The newest entries of the conflict log, without their values and with long names cut.
 pub(crate) fn recent(node: &Node, count: usize) -> Vec<Fields> {
     let Some(conflicts) = node.replica.keyspace.conflicts() else { return Vec::new() };
-    let map = node.replica.members();
-    let row = |conflict: &Conflict| {
-        let (Conflict { table, key, kept, lost, .. }, name) = (conflict, conflict.public_name());
-        let mut fields = Fields::default();
-        fields.text("kind", conflict.kind());
-        fields.number("db", node.replica.keyspace.db_of(*table).into());
-        fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
-        fields.text("name", &name[..name.len().min(NAME_BYTES_MAX)]);
-        add_origin(&mut fields, map, kept.dot, ["kept-region", "kept-ms"]);
-        add_origin(&mut fields, map, lost.dot, ["lost-region", "lost-ms"]);
-        fields
-    };
-    conflicts.newest().take(count).map(row).collect()
+    let newest = Vec::from_iter(conflicts.newest().take(count).map(Conflict::without_values));
+    drop(conflicts);
+    newest.iter().map(|conflict| outline(node, conflict)).collect()
+}
+
+/// An entry as the status shows it. The caller must have released the conflict log.
+pub(crate) fn outline(node: &Node, conflict: &Conflict) -> Fields {
+    let (Conflict { table, key, kept, lost, types, .. }, name) = (conflict, conflict.public_name());
+    let (keyspace, map) = (&node.replica.keyspace, node.replica.members());
+    let mut fields = Fields::default();
+    fields.text("kind", conflict.kind());
+    fields.number("db", keyspace.db_of(*table).into());
+    fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
+    fields.flag("key-cut", key.len() > NAME_BYTES_MAX);
+    fields.text("key-ref", key_ref(key).map(|it| it.to_string()).unwrap_or_default());
+    fields.text("name", &name[..name.len().min(NAME_BYTES_MAX)]);
+    add_origin(&mut fields, map, kept.dot, ["kept-region", "kept-ms"]);
+    add_origin(&mut fields, map, lost.dot, ["lost-region", "lost-ms"]);
+    let [kept_type, lost_type] = types.clone().unwrap_or_default();
+    fields.text("kept-type", kept_type);
+    fields.text("lost-type", lost_type);
+    let state = keyspace.is_open(conflict).map(|is_open| if is_open { "open" } else { "resolved" });
+    fields.text("state", state.unwrap_or_default());
+    fields
+}
+
+/// The reference to a key whose name the status cannot show exactly.
+pub(crate) fn key_ref(key: &[u8]) -> Option<KeyRef> {
+    let is_exact = key.len() <= NAME_BYTES_MAX && str::from_utf8(key).is_ok();
+    if is_exact { None } else { KeyRef::new(key, 0) }
 }
 
 /// The keys that had a duplicate or a late stream entry recently, with long names cut.

@@ -52,6 +52,10 @@ impl Cluster<'_> {
         member.node == self.own.replica.replication.identity().node.to_string()
     }
 
+    pub(super) fn data_nodes(&self) -> Vec<&Member> {
+        self.status.nodes.iter().filter(|it| it.has_data()).collect()
+    }
+
     /// The peer address of another node, or the reason why it cannot be asked.
     pub(super) fn address(&self, member: &Member) -> Result<&str, String> {
         let Some((_, address)) = self.peers.iter().find(|(id, _)| *id == member.node) else {

@@ -3,10 +3,14 @@
 use hyper::StatusCode;
 use serde::Serialize;
 use trefoil_status::cluster::Node as Member;
-use trefoil_status::key::{Excerpt, KeyView, replicas, unescape};
+use trefoil_status::key::{
+    Excerpt, KeyRef, KeyView, escape, is_lagging, replicas, staleness, unescape,
+};
 use trefoil_status::record::Record;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::walk::shard_of_cursor;
+use trefoil_wire::refusal::Code;
+use trefoil_wire::resp::client::Value;
 
 use super::cluster::Session;
 use super::{Cluster, Failure, parameters};
@@ -21,6 +25,15 @@ struct Page {
     keys: Vec<Listed>,
     /// Where the next page starts, or `None` after the last one. A page can be short or empty.
     cursor: Option<String>,
+    sources: Vec<Source>,
+}
+
+/// A node whose keys are on a page.
+#[derive(Serialize)]
+struct Source {
+    name: String,
+    /// Why it may lack keys that other nodes have.
+    stale: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -28,9 +41,25 @@ struct Listed {
     name: Excerpt,
     #[serde(rename = "type")]
     kind: String,
+    /// The bytes of a name that is cut, its escaped end, and what `/api/key` takes in its place.
+    length: Option<u64>,
+    end: Option<String>,
+    r#ref: Option<String>,
 }
 
-/// A position in the cluster's keys. It is written as `SHARD-SCAN`.
+impl Listed {
+    fn decode(row: Record<'_>) -> Listed {
+        Listed {
+            name: Excerpt::of_field(row, "name").unwrap_or_default(),
+            kind: row.text("type"),
+            length: row.number("length"),
+            end: row.get("end").and_then(Value::as_bytes).map(escape),
+            r#ref: row.said("ref"),
+        }
+    }
+}
+
+/// A position in the cluster's keys. It is written as `SHARD-SCAN`, and is valid on any replica.
 #[derive(Clone, Copy)]
 struct Cursor {
     /// Shards with a lower number are done. It stays 0 without shards.
@@ -46,13 +75,31 @@ impl Cursor {
 }
 
 pub(in crate::http) fn key(request: &Request, cluster: &Cluster<'_>) -> Result<Response, Failure> {
-    let [name, db] = parameters(request, ["name", "db"])?;
-    let name = name.ok_or_else(|| Failure::BadRequest("The parameter name is missing.".into()))?;
-    let (name, db) = (unescape(&name), database(db)?);
-    let number = db.to_string();
-    let words = [b"INSPECT", &b"KEY"[..], number.as_bytes(), &name];
-    let view = KeyView::collect(cluster.status, db, &name, &mut |nodes| cluster.ask(nodes, &words));
+    let [name, reference, db] = parameters(request, ["name", "ref", "db"])?;
+    let db = database(db)?;
+    let name = match (name, reference) {
+        (Some(name), None) => unescape(&name),
+        (None, Some(reference)) => whole_name(cluster, db, &reference)?,
+        _ => return Err(Failure::BadRequest("Give either the parameter name or ref.".into())),
+    };
+    let view = KeyView::collect(cluster.status, db, &name, &|requests| cluster.ask_each(requests));
     Ok(json(StatusCode::OK, &view.map_err(Failure::Node)?))
+}
+
+/// The name that a list has replaced with a reference.
+fn whole_name(cluster: &Cluster<'_>, db: u8, reference: &str) -> Result<Vec<u8>, Failure> {
+    KeyRef::parse(reference).ok_or_else(|| Failure::BadRequest("The ref is invalid.".into()))?;
+    let db = db.to_string();
+    let words = [b"INSPECT", &b"NAME"[..], db.as_bytes(), reference.as_bytes()];
+    let replies = cluster.ask(&cluster.data_nodes(), &words);
+    if let Some(name) = replies.iter().flatten().find_map(Value::as_bytes) {
+        return Ok(name.into());
+    }
+    let errors = replies.into_iter().filter_map(Result::err);
+    Err(errors.max_by_key(|it| Code::NoPerm.begins(it)).map_or_else(
+        || Failure::NotFound("This link no longer leads to a key. List the keys again.".into()),
+        Failure::Node,
+    ))
 }
 
 pub(in crate::http) fn keys(request: &Request, cluster: &Cluster<'_>) -> Result<Response, Failure> {
@@ -61,23 +108,16 @@ pub(in crate::http) fn keys(request: &Request, cluster: &Cluster<'_>) -> Result<
     let start = Cursor::parse(cursor.as_deref().unwrap_or("0-0"));
     let start = start.ok_or_else(|| Failure::BadRequest("The cursor is invalid.".into()))?;
     let (mut keys, mut next) = (Vec::new(), resume(cluster, start));
-    let mut session: Option<(&str, Session)> = None;
+    let mut sessions: Vec<(&Member, Session)> = Vec::new();
     for _ in 0..CALLS_MAX {
         let Some(cursor) = next.filter(|_| keys.len() < PAGE_KEYS_MIN) else { break };
-        let member = source(cluster, cursor)?;
-        let open = match session.take().filter(|(id, _)| *id == member.node) {
-            Some((_, open)) => open,
-            None => cluster.open(member).map_err(|why| unanswered(member, &why))?,
-        };
-        let (_, open) = session.insert((&member.node, open));
-        let scan = cursor.scan.to_string();
+        let at = open_source(cluster, cursor, &mut sessions)?;
+        let (member, session) = &mut sessions[at];
+        let (member, scan) = (*member, cursor.scan.to_string());
         let words = [b"INSPECT", &b"SCAN"[..], db.as_bytes(), scan.as_bytes(), &prefix];
-        let reply = open.call(&words).map_err(Failure::Node)?;
+        let reply = session.call(&words).map_err(Failure::Node)?;
         let reply = Record::new(&reply);
-        keys.extend(reply.records("keys").into_iter().map(|row| Listed {
-            name: Excerpt::of_field(row, "name").unwrap_or_default(),
-            kind: row.text("type"),
-        }));
+        keys.extend(reply.records("keys").into_iter().map(Listed::decode));
         next =
             match reply.number("cursor").ok_or_else(|| unanswered(member, "a malformed reply"))? {
                 0 if cluster.status.sharding.is_none() => None,
@@ -86,7 +126,11 @@ pub(in crate::http) fn keys(request: &Request, cluster: &Cluster<'_>) -> Result<
             };
     }
     let cursor = next.map(|Cursor { shard, scan }| format!("{shard}-{scan}"));
-    Ok(json(StatusCode::OK, &Page { keys, cursor }))
+    let source = |(member, _): &(&Member, _)| Source {
+        name: member.display_name.clone(),
+        stale: staleness(cluster.status, member),
+    };
+    Ok(json(StatusCode::OK, &Page { keys, cursor, sources: sessions.iter().map(source).collect() }))
 }
 
 fn database(text: Option<String>) -> Result<u8, Failure> {
@@ -106,13 +150,33 @@ fn resume(cluster: &Cluster<'_>, cursor: Cursor) -> Option<Cursor> {
     Some(if shard == cursor.shard { cursor } else { Cursor { shard, scan: 0 } })
 }
 
-/// The node that has the keys at a cursor. It is this node if possible, and otherwise a leader.
-fn source<'a>(cluster: &Cluster<'a>, cursor: Cursor) -> Result<&'a Member, Failure> {
+/// Opens a session on the most current node that has the keys at a cursor, unless `sessions` has
+/// one, and returns its index. If that node fails, this one steps in if it has the keys.
+fn open_source<'a>(
+    cluster: &Cluster<'a>,
+    cursor: Cursor,
+    sessions: &mut Vec<(&'a Member, Session)>,
+) -> Result<usize, Failure> {
     let partition = shard_of_cursor(cursor.scan).0.into();
     let members = replicas(cluster.status, Some(cursor.shard), Some(partition));
+    let own = members.iter().copied().find(|it| cluster.is_own(it));
     let best = members.into_iter().min_by_key(|it| {
         let is_own = cluster.is_own(it);
-        (!is_own && cluster.address(it).is_err(), !is_own, !it.leads())
+        let is_stale = staleness(cluster.status, it).is_some();
+        (!is_own && cluster.address(it).is_err(), is_lagging(it), !it.leads(), is_stale, !is_own)
     });
-    best.ok_or_else(|| Failure::Node("Some keys are on no node of the cluster.".into()))
+    let mut failure = Failure::Node("Some keys are on no node of the cluster.".into());
+    for member in best.into_iter().chain(own) {
+        if let Some(at) = sessions.iter().position(|(it, _)| it.node == member.node) {
+            return Ok(at);
+        }
+        match cluster.open(member) {
+            Ok(session) => {
+                sessions.push((member, session));
+                return Ok(sessions.len() - 1);
+            }
+            Err(why) => failure = unanswered(member, &why),
+        }
+    }
+    Err(failure)
 }

@@ -1,9 +1,10 @@
-//! The routes that show users' data: `/api/node`, `/api/keys`, `/api/key` and `/api/top`.
+//! The routes that show users' data, such as `/api/node`, `/api/keys` and `/api/top`.
 //!
 //! Invariant: nothing here reads a node's state. Every route sends commands as the request's user,
 //! so each node applies its ACL rules as it does on its client port.
 
 mod cluster;
+mod conflicts;
 mod keys;
 mod node;
 mod top;
@@ -18,6 +19,7 @@ use trefoil_wire::refusal::Code;
 use super::message::{Request, Response, json_error, with_header};
 use crate::status::Collector;
 use cluster::Cluster;
+pub(super) use conflicts::conflicts;
 pub(super) use keys::{key, keys};
 pub(super) use node::node;
 pub(super) use top::top;

@@ -186,7 +186,7 @@ fn ignored_increments(place: &Place, cell: &Cell) -> Option<Write> {
 }
 
 /// The value that a read shows if the place has the visible type, ignoring any conflict handler.
-fn visible(place: &Place, cell: &Cell) -> Option<Write> {
+pub(super) fn visible(place: &Place, cell: &Cell) -> Option<Write> {
     let (reading, dot) = (cell.reading()?, cell.newest()?);
     let base = cell.writes().last().map(|write| client_form(place, write));
     let sum = if place.kind() == Some(Kind::SortedSet) {
@@ -214,7 +214,7 @@ impl Write {
 }
 
 /// The name that TYPE returns, except that a HyperLogLog is told apart from other strings.
-fn type_name(class: Class) -> &'static [u8] {
+pub(super) fn type_name(class: Class) -> &'static [u8] {
     match class {
         Class::Plain(kind) => kind.name().as_bytes(),
         Class::Sketch => b"hyperloglog",

@@ -1,12 +1,14 @@
 //! Conflicts between concurrent values (siblings): the handler that picks the visible one, and the
 //! log of those that lost.
 
+use std::borrow::Cow;
+
 use trefoil_clock::{Dot, Lsn, ShardId};
 
-use crate::crdt::handler::shown;
+use crate::crdt::handler::{shown, shown_bytes};
 use crate::crdt::{
     Alert, Changes, Clocks, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, Place,
-    StoredValue, Write,
+    StoredValue, TypedValue, Write,
 };
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
@@ -20,13 +22,13 @@ use super::catch_up;
 use super::stored_value::Stored;
 
 /// The concurrent values of a string, or of one field or element.
-pub struct SiblingGroup {
+pub struct SiblingGroup<'k> {
     /// The type that was written, or `None` for a deadline.
     pub kind: Option<Kind>,
     /// The field, member or path. It is empty for a whole string.
-    pub name: Vec<u8>,
-    /// The writes, the latest last. A value is `None` if it is too long.
-    pub writes: Vec<(Dot, Option<Box<[u8]>>)>,
+    pub name: Cow<'k, [u8]>,
+    /// The writes, the latest last.
+    pub writes: Vec<(Dot, Cow<'k, [u8]>)>,
 }
 
 impl Keyspace {
@@ -52,6 +54,17 @@ impl Keyspace {
     #[must_use]
     pub fn conflicts(&self) -> Option<MutexGuard<'_, Conflicts>> {
         Some(self.crdt()?.conflicts())
+    }
+
+    /// Whether the key still holds the value that lost, so that an operator can choose it. `None`
+    /// for a duplicate, and if the key is too large to search.
+    ///
+    /// The caller must not hold [`Keyspace::conflicts`], which a merge locks after the metadata.
+    #[must_use]
+    pub fn is_open(&self, conflict: &Conflict) -> Option<bool> {
+        let crdt = self.crdt().filter(|_| conflict.duplicate.is_none())?;
+        let keys = crdt.keys(conflict.table, self.key(&conflict.key).stripe());
+        keys.known.get(&conflict.key).map_or(Some(false), |dots| dots.still_hides(conflict))
     }
 
     /// Calls `visit` with the database and name of each key that has siblings, until it returns
@@ -90,32 +103,34 @@ impl Txn<'_> {
         siblings.collect()
     }
 
-    /// Like [`Txn::siblings`], for tools: it examines only `places_max` places, and copies only
-    /// `groups_max` groups and no value above `bytes_max`. Also returns whether there may be more.
-    pub fn peek_siblings(
+    /// Like [`Txn::siblings`], for tools: it examines only `places_max` places, and lends only
+    /// `groups_max` groups to `describe`. Also returns whether there may be more.
+    pub fn peek_siblings<T>(
         &self,
         key: &Key<'_>,
-        places_max: usize,
-        groups_max: usize,
-        bytes_max: usize,
-    ) -> (Vec<SiblingGroup>, bool) {
+        (places_max, groups_max): (usize, usize),
+        describe: impl Fn(&SiblingGroup<'_>) -> T,
+    ) -> (Vec<T>, bool) {
         let Some(crdt) = self.keyspace.crdt() else { return Default::default() };
         let keys = crdt.keys(self.table, key.stripe());
         let Some(dots) = keys.known.get(key.bytes()) else { return Default::default() };
         let group = |(place, writes): (&Place, &[Write])| {
-            let value =
-                |write: &Write| (write.value.len() <= bytes_max).then(|| shown(place, write).value);
-            SiblingGroup {
-                kind: place.kind(),
-                name: place.name().iter().take(bytes_max).copied().collect(),
-                writes: writes.iter().map(|write| (write.dot, value(write))).collect(),
-            }
+            let writes = writes.iter().map(|it| (it.dot, shown_bytes(place, &it.value))).collect();
+            describe(&SiblingGroup { kind: place.kind(), name: place.name(), writes })
         };
         let mut places = dots.siblings_by_place();
         let mut found = places.by_ref().take(places_max).flatten();
         let groups = found.by_ref().take(groups_max).map(group).collect();
         let has_more = found.next().is_some();
         (groups, has_more || places.next().is_some())
+    }
+
+    /// The start of each type's value, if concurrent writes have given the key several types.
+    #[must_use]
+    pub fn peek_types(&self, key: &Key<'_>, bytes_max: usize) -> Vec<TypedValue> {
+        let Some(crdt) = self.keyspace.crdt() else { return Vec::new() };
+        let keys = crdt.keys(self.table, key.stripe());
+        keys.known.get(key.bytes()).map(|dots| dots.typed_values(bytes_max)).unwrap_or_default()
     }
 
     /// Replaces the siblings that [`Txn::siblings`] lists under `label` with `value`, as a conflict

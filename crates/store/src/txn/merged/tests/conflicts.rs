@@ -121,7 +121,7 @@ fn a_search_for_siblings_is_bounded() {
     let key = keyspace.key(b"k");
     let txn = Txn::single(keyspace, writer, 0, &key);
     let found = [(9, 3), (9, 2), (1, 3)].map(|(places_max, groups_max)| {
-        let (groups, has_more) = txn.peek_siblings(&key, places_max, groups_max, 10);
+        let (groups, has_more) = txn.peek_siblings(&key, (places_max, groups_max), |_| ());
         (groups.len().max(1), has_more)
     });
     assert_eq!(found, [(3, false), (2, true), (1, true)]);
