@@ -114,7 +114,7 @@ export function nodeDetails({ slow, commands, clients, settings, uncompared }) {
         ])),
       ),
     ),
-    card("clients", heading("Clients", !clients.error && `${count(clients.rows.length)} of ${count(clients.total)}, by memory, including this page's own`), clients, (rows) =>
+    card("clients", heading("Clients", !clients.error && `${count(clients.rows.length)} of ${count(clients.total)}, by memory`), clients, (rows) =>
       table(["Address", "Name", "User", "Last command", ">Age", ">Idle", ">Memory"], rows.map((row) => [
         literal(row.address),
         row.name ? literal(row.name) : UNKNOWN,

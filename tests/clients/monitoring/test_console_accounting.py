@@ -22,6 +22,8 @@ def test_the_leader_shows_the_commands_of_a_followers_client(world, page):
         assert all(shop("SET k v") == "+OK" for _ in range(WRITES))
         assert shop(f'EVAL "{SCRIPT}" 1 k') == "$-1"
         admin.config_set("slowlog-log-slower-than", -1)
+        # A slow script starts again with all keys locked.
+        assert admin.info("commandstats")["cmdstat_strlen"]["calls"] == CALLS
         logged = [(it["command"].split()[0], it["duration"]) for it in admin.slowlog_get(-1)]
         # The fastest call is compared with its script, so neither the machine's speed nor its load matters.
         fastest = min(micros for name, micros in logged if name == b"STRLEN")

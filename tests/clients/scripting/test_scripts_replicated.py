@@ -163,8 +163,9 @@ def test_a_script_waits_for_followers_only_if_it_writes(nodes):
     script = "redis.call('publish', 'c', redis.call('get', 'k')) return redis.pcall('incr', 'k')"
     with RawConnection(leader.port) as writer, RawConnection(leader.port) as subscriber:
         ask(subscriber, "SUBSCRIBE", "c")
+        client.config_set("slowlog-log-slower-than", 0)
         send(writer, "EVAL", script, 0)
-        until(lambda: "cmdstat_publish" in leader.info("commandstats"), "a first run")
+        until(lambda: any(it["command"].startswith(b"publish") for it in client.slowlog_get(-1)), "a first run")
         assert client.get("k") == b"1"
         client.config_set("min-replicas-to-write", 0)
         assert writer.reply() == b":2\r\n"

@@ -28,6 +28,11 @@ const UNSHOWN_MAX: usize = 1 << 20;
 /// The most bytes that RESP adds to an argument.
 const FRAMING_MAX: u64 = 15;
 
+/// A script's calls are counted early once there are this many. By then it no longer restarts.
+const SCRIPT_CALLS_MAX: usize = 1 << 18;
+/// The capacity for them that is kept between scripts.
+const SCRIPT_CALLS_KEPT: usize = 1 << 10;
+
 /// How often rates and peaks are sampled.
 const SAMPLE_EVERY_MS: u64 = 100;
 
@@ -44,6 +49,8 @@ pub(crate) struct Stats {
     monitored: Vec<u8>,
     /// The current command was called by a script.
     is_in_script: bool,
+    /// The command and the nanoseconds of each call of the running script.
+    script_calls: Vec<(u16, u64)>,
     /// The turn's time, and when rates and peaks are sampled next, in Unix milliseconds.
     now_ms: u64,
     next_sample_ms: u64,
@@ -59,6 +66,7 @@ impl Stats {
             tracks_latency: true,
             monitored: Vec::new(),
             is_in_script: false,
+            script_calls: Vec::new(),
             now_ms: 0,
             next_sample_ms: 0,
         }
@@ -94,8 +102,35 @@ impl Stats {
         self.is_in_script
     }
 
-    pub(super) fn set_in_script(&mut self, is_in_script: bool) {
-        self.is_in_script = is_in_script;
+    pub(super) fn begin_script(&mut self) {
+        self.is_in_script = true;
+    }
+
+    /// Records a script's call, which is counted when the script ends.
+    pub(super) fn on_script_call(&mut self, entry: &Entry, session: &Session, args: Args<'_>) {
+        let nanos = self.stopwatch.end(self.stopwatch.last());
+        self.script_calls.push((entry.id, nanos));
+        if self.script_calls.len() >= SCRIPT_CALLS_MAX {
+            self.count_script_calls();
+        }
+        self.report(entry, session, args, nanos);
+    }
+
+    /// Counts the script's calls, unless it restarts and so makes them again.
+    pub(super) fn end_script(&mut self, restarts: bool) {
+        self.is_in_script = false;
+        if restarts {
+            self.script_calls.clear()
+        } else {
+            self.count_script_calls()
+        }
+        self.script_calls.shrink_to(SCRIPT_CALLS_KEPT);
+    }
+
+    fn count_script_calls(&mut self) {
+        for (id, nanos) in self.script_calls.drain(..) {
+            self.calls[usize::from(id)].on_ran(nanos, self.tracks_latency);
+        }
     }
 
     #[inline]
@@ -183,6 +218,11 @@ impl Stats {
     ) {
         self.calls[usize::from(entry.id)].on_ran(nanos, self.tracks_latency);
         self.note_activity(entry, session, args, || [1, nanos, 0]);
+        self.report(entry, session, args, nanos);
+    }
+
+    #[inline(always)]
+    fn report(&mut self, entry: &Entry, session: &Session, args: Args<'_>, nanos: u64) {
         if nanos >= self.node.replica.timing.report_threshold_ns() {
             self.log_if_slow(entry, session, args, nanos);
             self.show_to_monitors(entry, session, args);

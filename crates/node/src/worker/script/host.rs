@@ -69,7 +69,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         script: &'h ScriptCall<'h>,
         txn: &'h mut Txn<'t>,
     ) -> Self {
-        worker.stats.set_in_script(true);
+        worker.stats.begin_script();
         ScriptHost {
             caller: session.restricted_caller(),
             client_db: session.db,
@@ -93,7 +93,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
     }
 
     pub(super) fn end(self) -> Option<Restart> {
-        self.worker.stats.set_in_script(false);
+        self.worker.stats.end_script(self.restart.is_some());
         self.session.protocol = self.client_protocol;
         if self.session.db != self.client_db {
             self.session.select(self.client_db);
@@ -339,7 +339,7 @@ impl Host for ScriptHost<'_, '_> {
         reply.buf.allow(self.worker.within_headroom(heap_max.min(u32::MAX.into())));
         // The script has run since the last call.
         self.worker.stats.restart_timer();
-        let (start, begun) = (reply.buf.position(), self.worker.stats.last_lap());
+        let start = reply.buf.position();
         let call = QueuedCall { entry, db: self.session.db, args };
         if let Err(error) = self.worker.run_in_transaction(self.session, &call, self.txn, reply.buf)
         {
@@ -355,7 +355,7 @@ impl Host for ScriptHost<'_, '_> {
                 false => reply.error(&error.text()),
             }
         }
-        self.worker.stats.on_ran(entry, self.session, args, begun);
+        self.worker.stats.on_script_call(entry, self.session, args);
         Ok(())
     }
 
