@@ -19,6 +19,8 @@ pub const HIDDEN: &str = "(hidden)";
 /// Starts the label that stands for a parameter's value.
 pub(crate) const HIDDEN_VALUE: &str = "(hidden value ";
 
+const DATABASES: u8 = 16;
+
 /// The fields of INFO that have the paths and addresses in settings.
 const INFO_SETTINGS: [&str; 3] = ["executable:", "config_file:", "listener"];
 /// The field of INFO that can quote the keys of a Redis source.
@@ -67,11 +69,13 @@ impl<'a> Reader<'a> {
         self.user.is_some_and(|it| it.is_unlimited() || it.may_read_key(db, key))
     }
 
-    /// Like [`Reader::sees_key`], for a name in double quotes with escapes.
+    /// Like [`Reader::sees_key`], for a name in double quotes with escapes. The key may be in any
+    /// database.
     #[must_use]
     pub fn sees_quoted_key(&self, quoted: &str) -> bool {
         let name = quoted.strip_prefix('"').and_then(|rest| Some(&rest[..closing_quote(rest)?]));
-        name.is_some_and(|name| self.sees_key(0, &unescape(&name.replace("\\\"", "\""))))
+        let key = name.map(|name| unescape(&name.replace("\\\"", "\"")));
+        key.is_some_and(|key| (0..DATABASES).all(|db| self.sees_key(db, &key)))
     }
 
     /// A key or a pattern of keys, or else [`HIDDEN`]. An empty name and `*` reveal nothing.
@@ -249,7 +253,9 @@ mod tests {
     use super::*;
 
     /// May read the keys of database 0 that start with `app:`.
-    struct Tenant;
+    struct Tenant {
+        last_db: u8,
+    }
 
     impl Permissions for Tenant {
         fn is_unlimited(&self) -> bool {
@@ -257,7 +263,7 @@ mod tests {
         }
 
         fn may_read_key(&self, db: u8, key: &[u8]) -> bool {
-            db == 0 && key.starts_with(b"app:")
+            db <= self.last_db && key.starts_with(b"app:")
         }
 
         fn may_run_command(&self, _: &str) -> bool {
@@ -281,7 +287,8 @@ mod tests {
             ("receipts", Value::Array(vec![receipt(&named)])),
             ("info", Value::bulk(format!("config_file:/x\r\nsource_error:{error}\r\na:1\r\n"))),
         ]);
-        Reader::new(&Tenant).filter_report(&mut report);
+        assert!(!Reader::new(&Tenant { last_db: 0 }).sees_quoted_key(r#""app:1""#));
+        Reader::new(&Tenant { last_db: u8::MAX }).filter_report(&mut report);
         let error = r#"cannot apply "app:\"a" (hidden) (hidden) in 0: (hidden)"#;
         assert_eq!(Record::new(&rows(&mut report, "problems")[0]).text("text"), error);
         assert_eq!(Record::new(&report).text("info"), format!("source_error:{error}\r\na:1\r\n"));
@@ -297,7 +304,7 @@ mod tests {
             ("db=0 field=f key=other key=app:1", false),
         ] {
             let message = format!("kept=eu lost=us {end}");
-            let reader = Reader::new(&Tenant);
+            let reader = Reader::new(&Tenant { last_db: 0 });
             assert_eq!(reader.sees_conflict_message(message.as_bytes()), is_seen, "{end}");
         }
     }
