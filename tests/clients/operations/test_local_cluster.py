@@ -46,7 +46,7 @@ def test_the_tools_see_the_roles_of_load_balanced_nodes(tmp_path):
     port = free_base_port(CLUSTER_PORT_OFFSETS)
     with local_cluster(tmp_path, port, "--", "--load-balanced", "yes") as output:
         assert "node 2: caught up" in output
-        assert f"web console is at http://127.0.0.1:{port + 1000}/#token=" in output
+        assert f"web console is at http://127.0.0.1:{port + 1000}/" in output and "token=" not in output
         assert client(port + 2).info("replication")["role"] == "master"
         # Without REPLICATION STATUS, the status comes from INFO.
         client(port).execute_command("ACL", "SETUSER", "default", "-replication|status")

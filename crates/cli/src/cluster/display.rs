@@ -87,7 +87,7 @@ pub(super) struct Running {
 }
 
 /// The message that lists the running nodes and shows how to connect to them. `console` is the
-/// address that the first node gives a client without a password.
+/// address with the first node's access token, if that may be printed.
 pub(super) fn banner(
     layout: &Layout,
     nodes: &[Running],
@@ -106,10 +106,16 @@ pub(super) fn banner(
             escape(&dir.to_string_lossy())
         ));
     }
-    let first = nodes.first().filter(|_| !layout.overrides_http());
-    let without_token = first.map(|it| format!("http://127.0.0.1:{}/", layout.http_port(it.node)));
-    if let Some(url) = console.or(without_token) {
+    if let Some(url) = console {
         text.push_str(&format!("\nThe web console is at {}", escape(&url)));
+    } else if let Some(first) = nodes.first().filter(|_| !layout.overrides_http()) {
+        let (http, port) = (layout.http_port(first.node), layout.client_port(first.node));
+        text.push_str(&format!("\nThe web console is at http://127.0.0.1:{http}/"));
+        if !needs_login {
+            text.push_str(&format!(
+                "\n`trefoil console -p {port}` prints a link that also shows keys."
+            ));
+        }
     }
     if let (Some(first), Some(last)) =
         (layout.memcache_port(0), layout.memcache_port(layout.nodes().end - 1))

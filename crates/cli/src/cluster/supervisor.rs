@@ -4,7 +4,7 @@
 //! keep running. Only `trefoil cluster start` restarts it, because a user who kills a node wants to
 //! see how the cluster behaves without it.
 
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::thread::{self, JoinHandle};
@@ -344,7 +344,9 @@ impl<'a> Supervisor<'a> {
         let port = self.layout.client_port(running.first().map_or(0, |it| it.node));
         let anonymous = Endpoint { port, password: None };
         let needs_login = Readiness::of(query::role(anonymous), None) == Readiness::NeedsLogin;
-        banner(self.layout, &running, needs_login, query::console(anonymous))
+        // Other output may end up in a shared log, so only a terminal gets the access token.
+        let console = io::stdout().is_terminal().then(|| query::console(anonymous));
+        banner(self.layout, &running, needs_login, console.flatten())
     }
 
     /// Reports the nodes that have exited since the last poll.

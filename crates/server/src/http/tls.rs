@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use hyper::StatusCode;
-use hyper::header::{HOST, HeaderValue, LOCATION};
+use hyper::header::{HOST, HeaderName, HeaderValue, LOCATION};
 use hyper::http::uri::Authority;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -49,7 +49,9 @@ pub(super) async fn negotiate(
 pub(super) fn redirect(request: &Request) -> Response {
     let host = request.header(HOST).parse::<Authority>().ok();
     let location = host.and_then(|host| HeaderValue::try_from(format!("https://{host}/")).ok());
-    let Some(location) = location else { return refusal() };
+    // A proxy that ends TLS would send the redirected request here in plain text again.
+    let is_proxied = request.header(HeaderName::from_static("x-forwarded-proto")) == "https";
+    let Some(location) = location.filter(|_| !is_proxied) else { return refusal() };
     let mut response = text(StatusCode::TEMPORARY_REDIRECT, format!("{NEEDS_TLS}\n"));
     response.headers_mut().insert(LOCATION, location);
     response
