@@ -69,6 +69,9 @@ pub fn authenticate(
         return Err(WRONGPASS);
     };
     log_in(call.session, account);
+    if account.effective(settings).passwords.is_some() {
+        call.session.login.open_since_ms = 0;
+    }
     call.session.login.password = (account.source == Source::File).then(|| password.into());
     Ok(())
 }

@@ -22,6 +22,8 @@ pub struct Acl {
     /// When the node started, or last got its cluster's users after it had lacked them, in Unix
     /// milliseconds. `u64::MAX` while it lacks them.
     pub(crate) synced_ms: AtomicU64,
+    /// The Unix time minus the lease clock, in milliseconds, as of the last connection.
+    pub(crate) clock_offset_ms: AtomicU64,
     /// Recent denials, for ACL LOG.
     pub log: DenialLog,
 }
@@ -113,6 +115,7 @@ impl Acl {
             awaited_mark: AtomicU64::new(0),
             awaited_until_ms: AtomicU64::new(0),
             synced_ms: AtomicU64::new(u64::MAX),
+            clock_offset_ms: AtomicU64::new(0),
             log: DenialLog::default(),
         }
     }

@@ -19,6 +19,8 @@ const AWAIT_MS_MAX: u64 = 2_000;
 /// A connection counts as older than a password if it was opened at most this much later, because
 /// the two times come from different nodes' clocks.
 const CLOCK_MARGIN_MS: u64 = 2_000;
+/// A node that learns of a password this late has been cut off or lagging.
+const LATE_MS: u64 = 10_000;
 
 impl Node {
     /// Returns whether new connections have to authenticate.
@@ -66,6 +68,7 @@ impl Node {
         while users.version != self.users_version() && self.has_complete_catalog() {
             let rebuilt = users.rebuilt(self.replica.keyspace.catalog());
             if self.has_complete_catalog() && rebuilt.version == self.users_version() {
+                self.note_new_password(&users, &rebuilt);
                 *users = Arc::new(rebuilt);
                 // Each worker closes its connections that have lost access.
                 self.replica.wake(Wake::All);
@@ -88,11 +91,24 @@ impl Node {
     /// Notes whether the node has its cluster's users. Call it before admitting a connection, and in
     /// each turn while [`Node::lacked_users`].
     pub(crate) fn note_user_sync(&self, now_ms: u64) {
+        let offset_ms = now_ms.wrapping_sub(self.replica.control_plane.lease.now_ms());
+        self.acl.clock_offset_ms.store(offset_ms, Relaxed);
         let is_joining = self.replica.members().participation() == Participation::Joining;
         if is_joining || !self.has_complete_catalog() {
             self.acl.synced_ms.store(u64::MAX, Relaxed);
         } else if self.lacked_users() {
             self.acl.synced_ms.store(now_ms, Relaxed);
+        }
+    }
+
+    /// A password that arrives late counts like a sync. It may be older than `protected_ms`, which
+    /// is only the user's last change.
+    pub(crate) fn note_new_password(&self, old: &Users, new: &Users) {
+        let (None, Some(protected_ms)) = (old.protected_ms, new.protected_ms) else { return };
+        let offset_ms = self.acl.clock_offset_ms.load(Relaxed);
+        let now_ms = self.replica.control_plane.lease.now_ms().wrapping_add(offset_ms);
+        if now_ms > protected_ms + LATE_MS {
+            self.acl.synced_ms.fetch_max(now_ms, Relaxed);
         }
     }
 
@@ -102,7 +118,7 @@ impl Node {
     }
 
     /// Whether a connection that got in without the password, which was stored at `protected_ms`,
-    /// did so only because this node had yet to learn of it. Other connections stay, as in Redis.
+    /// may have done so only because this node had yet to learn of it. The others stay, as in Redis.
     pub(crate) fn was_admitted_by_mistake(&self, opened_ms: u64, protected_ms: u64) -> bool {
         let synced_ms = self.acl.synced_ms.load(Relaxed);
         protected_ms < opened_ms.saturating_sub(CLOCK_MARGIN_MS).max(synced_ms)

@@ -25,7 +25,9 @@ pub(super) fn adopt(node: &Node, own: &[Arc<Account>], leader: &History) -> Opti
     }
     let (mut users, catalog) = (node.acl.lock(), node.replica.keyspace.catalog());
     catalog.replace(Namespace::Users, &leader.users).then_some(())?;
-    *users = Arc::new(Users { from_file, leader_passwords, ..Users::default() }.rebuilt(catalog));
+    let adopted = Users { from_file, leader_passwords, ..Users::default() }.rebuilt(catalog);
+    node.note_new_password(&users, &adopted);
+    *users = Arc::new(adopted);
     drop(users);
     // Each worker closes its connections that have lost access.
     node.replica.wake(Wake::All);

@@ -38,7 +38,7 @@ pub struct Login {
     is_internal: bool,
     /// When the connection was opened, in Unix milliseconds, if it got in while the default user had
     /// no stored password. Otherwise 0.
-    open_since_ms: u64,
+    pub(crate) open_since_ms: u64,
 }
 
 impl Default for Login {
