@@ -84,8 +84,9 @@ impl Worker {
         // While a small cluster grows towards `n`, the map has a lower number.
         let table = self.replica.control_plane.live.view();
         let n = table.and_then(|view| Some(view.table.placement.as_ref()?.n.into()));
-        let is_partitioned = self.executor.slots().table.is_some()
-            || n.or(map.copies()).is_some_and(|n| members.count() > n);
+        let n = if map.is_live() { n } else { map.copies() };
+        let is_partitioned =
+            self.executor.slots().table.is_some() || n.is_some_and(|n| members.count() > n);
         self.node.cross_slot.on_tick(is_partitioned, self.now_ms());
     }
 }
