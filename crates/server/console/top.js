@@ -34,7 +34,9 @@ function database(db) {
 /** @param {{ name: Excerpt, db: number }} key */
 function keyLink({ name, db }) {
   const text = name.text ? literal(name.text) : html("span.muted", "empty");
-  return [name.cut ? html("span", text, html("span.muted", "…")) : link("key", { name: name.text, db: String(db) }, text), database(db)];
+  // The key browser can open a long name, and finds it by its start.
+  const target = name.cut ? link("keys", { prefix: name.text, db: String(db) }, text, "…") : link("key", { name: name.text, db: String(db) }, text);
+  return [target, database(db)];
 }
 
 /** @param {Rates} row */
