@@ -111,7 +111,7 @@ impl Transfer {
                     match target.read_status()? {
                         Ok(()) => report.restored.push(key.clone()),
                         Err(error) if !is_last && error.contains(UNKNOWN_VERSION) => {
-                            unsent.push(key)
+                            unsent.push(key);
                         }
                         Err(error) => _ = report.error.get_or_insert(error),
                     }

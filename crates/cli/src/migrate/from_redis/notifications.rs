@@ -57,7 +57,7 @@ impl Changes {
             // A hash is deleted with its last field.
             b"del" if expired.as_ref() == Some(&changed) => {}
             _ => {
-                (self.writes, self.last_write, *expired) = (self.writes + 1, changed.clone(), None)
+                (self.writes, self.last_write, *expired) = (self.writes + 1, changed.clone(), None);
             }
         }
         match self.keys.len() < CHANGED_MAX {
