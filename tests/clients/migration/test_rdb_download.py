@@ -89,7 +89,7 @@ def test_a_follower_and_a_read_replica_send_the_data_and_the_others_say_where_to
 def test_field_deadlines_reach_redis_and_valkey(node, start_redis):
     """Valkey and earlier releases store deadlines that Redis refuses. Exports for Redis lower them."""
     late, latest_in_redis = 1 << 50, (1 << 46) - 1
-    valkey, plain, for_valkey = start_redis(), node(), node(save_rdb="valkey")
+    valkey, plain, for_valkey = start_redis(), node(dbfilename="dump.rdb"), node(save_rdb="valkey")
     valkey.ask("HSETEX", "h", "PXAT", YEAR_2100_MS, "FIELDS", 2, "near", 1, "far", 2)
     valkey.ask("HPEXPIREAT", "h", late, "FIELDS", 1, "far")
     for server in (plain, for_valkey):
@@ -99,6 +99,8 @@ def test_field_deadlines_reach_redis_and_valkey(node, start_redis):
         return server.ask("HPEXPIRETIME", "h", "FIELDS", 2, "near", "far")
 
     assert deadlines(start_redis(rdb=saved(for_valkey))) == [YEAR_2100_MS, late]
+    # The first save must not change the server that downloads are for.
+    assert plain.ask("SAVE")
     redis8 = start_redis("redis8", rdb=saved(plain))
     assert deadlines(redis8) == [YEAR_2100_MS, latest_in_redis]
     for server, far in [(redis8, latest_in_redis), (valkey, late)]:

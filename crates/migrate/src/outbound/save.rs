@@ -126,7 +126,7 @@ fn save(context: &Context) -> io::Result<Lsn> {
     if head.as_ref().is_some_and(|head| !head.is_empty() && parse_header(head).is_none()) {
         return Err(io::Error::other(format!("{} exists and is no RDB file", path.display())));
     }
-    let flavor = flavor(&replica.settings, head.as_deref()).unwrap_or(Flavor::Valkey);
+    let flavor = flavor(&replica.settings, head.as_deref());
     let written = write(context, &temporary, flavor).and_then(|lsn| {
         ensure_in_place(context)?;
         if head.as_ref().is_some_and(|head| !contains(head, MARK)) {
@@ -169,22 +169,22 @@ fn read_head(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// By default, the file stays readable by the server that wrote the one before it.
-fn flavor(settings: &Settings, head: Option<&[u8]>) -> Option<Flavor> {
+/// By default, the server that the saved file is for, or Redis if there is none. A save records
+/// the result in its file, so it never changes the flavor of later saves and downloads.
+fn flavor(settings: &Settings, head: Option<&[u8]>) -> Flavor {
     match settings.migration.save_rdb() {
-        SaveRdb::Redis => Some(Flavor::Redis),
-        SaveRdb::Valkey => Some(Flavor::Valkey),
-        _ => {
-            head.map(|head| if contains(head, b"valkey") { Flavor::Valkey } else { Flavor::Redis })
-        }
+        SaveRdb::Redis => Flavor::Redis,
+        SaveRdb::Valkey => Flavor::Valkey,
+        _ if head.is_some_and(|head| contains(head, b"valkey")) => Flavor::Valkey,
+        _ => Flavor::Redis,
     }
 }
 
-/// A download suits the same server as the saved file, and Redis if there is none.
+/// A download suits the same server as a save.
 pub(super) fn flavor_of_downloads(context: &Context) -> Flavor {
     let settings = &context.replica.settings;
     let head = read_head(&first_start::rdb_path(settings, context.disk.dir())).ok().flatten();
-    flavor(settings, head.as_deref()).unwrap_or(Flavor::Redis)
+    flavor(settings, head.as_deref())
 }
 
 fn contains(head: &[u8], text: &[u8]) -> bool {
