@@ -1,6 +1,7 @@
 """`trefoil migrate` from Redis and Valkey servers that hide replication, as managed services do."""
 
 import contextlib
+import random
 import signal
 import subprocess
 import tempfile
@@ -91,11 +92,12 @@ def test_a_live_copy_with_lost_notifications_ends_equal(kind, topology, start_re
             expect("has taken over")
         assert_same_data(source, *targets)
         assert targets[-1].ask("SET", "after", 1)
-        assert "cut over already" in migrate([source], targets, *LOGIN, "--cutover")
+        output = migrate([source], targets, *LOGIN, "--cutover")
+        assert "cut over already" in output and "Cannot verify" in output
         assert targets[-1].ask("GET", "after") == b"1"
 
 
-def test_a_cluster_fails_over_and_moves_into_shards(start_redis, sharded, tmp_path):
+def test_a_cluster_fails_over_and_moves_into_shards(start_redis, sharded, cleanup, tmp_path):
     # Its own replica needs PSYNC, which the tool's user may not run.
     source = SourceCluster(start_redis, include=restricted(tmp_path, ["CONFIG", "DEBUG"]), notify_keyspace_events="KA")
     first, target = source.primaries[0], sharded(2, 1)
@@ -110,16 +112,21 @@ def test_a_cluster_fails_over_and_moves_into_shards(start_redis, sharded, tmp_pa
             wait()
         source.ask("SET", "{b}last", 1)
         until(lambda: b"{b}last" in keys_on(leaders), "a write on the new primary")
-    migrate([replica], leaders, *LOGIN, "--cutover")
+    # The tool's output holds it before its verdict. A save that resets the counter could hide a write.
+    tool = Tool(cleanup, command([replica], leaders, *LOGIN, "--cutover"))
+    tool.stop_in("keep the writers stopped")
+    replica.ask("SAVE")
+    assert "the comparison is repeated" in tool.finish()
     assert keys_on(leaders) == keys_on(source.primaries)
     assert [leader.ask("FCALL", "answer", 0) for leader in leaders] == [42, 42]
 
 
 def test_an_old_server_with_tls_and_without_notifications(start_redis, node, cleanup, tmp_path):
     limits, tls = (
-        restricted(tmp_path, [*HIDDEN, "PSUBSCRIBE", "PEXPIRETIME", "FUNCTION"], None),
+        restricted(tmp_path, [*HIDDEN, "PSUBSCRIBE", "PEXPIRETIME", "FUNCTION", "TIME", "MEMORY"], None),
         localhost_tls(tmp_path),
     )
+    limits.write_text(limits.read_text() + "client-output-buffer-limit normal 1mb 0 0\n")
     source = start_redis("redis7", include=limits, databases=20, requirepass="sesame", **tls)
     (tmp_path / "password").write_text("own")
     target, used = node(requirepass="own"), node(requirepass="own")
@@ -137,6 +144,11 @@ def test_an_old_server_with_tls_and_without_notifications(start_redis, node, cle
         assert ran.returncode == code, ran.stdout + ran.stderr
         return ran.stdout + ran.stderr
 
+    source.ask("SET", "huge", random.randbytes(2 << 20))
+    ran = trefoil(*(word for word in words(target, "--timeout", "0") if word != "--cutover"))
+    assert ran.returncode == 1 and 'while copying key "huge"' in ran.stderr, ran.stderr
+    source.ask("DEL", "huge")
+
     source.ask("SET", "lasting", 1, "PXAT", YEAR_2100_MS)
     source.ask("SET", "beat", 1)
     source.one(db=19).set("far", 1)
@@ -153,6 +165,12 @@ def test_an_old_server_with_tls_and_without_notifications(start_redis, node, cle
     assert tool.process.wait(60) == 1
     assert 'cannot copy key "far" in database 19' in run(target, code=1)
     assert_closed(target)
+
+    source.ask("FLUSHALL")
+    assert "the only copy" in run(target, code=1) and target.ask("EXISTS", "lasting")
+    source.ask("SET", "lasting", 1, "PXAT", YEAR_2100_MS)
+    source.ask("SET", "beat", 1)
+    source.one(db=19).set("far", 1)
 
     with writing(source, lambda _: [[b"AUTH", b"sesame"], [b"SET", b"beat", b"1"]]):
         assert run(target, "--skip-key", "far", "--ignore-counter", code=0).count("compared all keys") >= 2

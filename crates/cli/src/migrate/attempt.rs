@@ -128,8 +128,10 @@ impl<'o> Migration<'o> {
             return Ok(());
         }
         let mirror = Mirror::start(source, target, token, options)?;
-        self.has_followed = !options.cutover;
-        if options.cutover { from_redis::cut_over(mirror) } else { mirror.follow() }
+        match options.cutover {
+            true => from_redis::cut_over(mirror),
+            false => mirror.follow(&mut self.has_followed),
+        }
     }
 
     fn attempt_from_trefoil(&mut self) -> Result<()> {

@@ -68,7 +68,12 @@ impl Member {
 
     /// Returns `None` if the command is renamed or forbidden.
     pub(super) fn ask_if_allowed(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Option<Value>> {
-        match self.ask(words) {
+        self.send(&encode(words))?;
+        self.receive_if_allowed()
+    }
+
+    pub(super) fn receive_if_allowed(&mut self) -> Result<Option<Value>> {
+        match self.receive() {
             Err(error) if error.is::<Temporary>() => Err(error),
             reply => Ok(reply.ok()),
         }

@@ -108,6 +108,11 @@ fn restore_once(
 pub(super) fn about(db: u64, key: &[u8]) -> impl FnOnce(Error) -> Error {
     move |error| match error.to_string() {
         text if text.contains("of the target replied: OOM") => error.context(TARGET_FULL),
+        // A very large value can exceed a timeout or a buffer limit in every attempt.
+        text if text.starts_with("cannot reach") => error.context(format!(
+            "while copying {} (if this repeats, see --skip-key)",
+            describe(db, key)
+        )),
         text if text.contains("replied: MISCONF") || error.is::<Temporary>() => error,
         _ => error.context(failure(db, key)),
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use trefoil_commands::rdb::{KeyCopy, Refused};
 use trefoil_migrate::quoted;
 use trefoil_replica::DataOrigin;
@@ -33,6 +33,9 @@ const COMPARISON_PAUSE_FACTOR: u32 = 9;
 const TTL_TOLERANCE_MS: u64 = 1_000;
 const NO_NOTIFICATIONS: &str = "Keys have changed without any keyspace notification, so only the \
     comparisons update the copy. If the service allows it, set notify-keyspace-events to EA.";
+const EMPTIED: &str = "is empty, so the target may have the only copy of its keys. To keep them, \
+    save them with `trefoil export`, or stop the source and run this command with --cutover \
+    --force. To delete them, write any key to that server and repeat this command";
 
 pub(in crate::migrate) struct Mirror<'o> {
     pub(super) source: Source,
@@ -74,13 +77,14 @@ impl<'o> Mirror<'o> {
         })
     }
 
-    /// Keeps the copy recent until something fails.
-    pub(in crate::migrate) fn follow(mut self) -> Result<()> {
+    /// Keeps the copy recent until something fails. Sets `has_followed` once the copy is complete.
+    pub(in crate::migrate) fn follow(mut self, has_followed: &mut bool) -> Result<()> {
         let (mut is_first, mut has_warned) = (true, false);
         loop {
             let (begun, copied) = (Instant::now(), self.copied);
             self.source.primaries.iter_mut().for_each(|it| it.rested = Duration::ZERO);
             self.compare()?;
+            *has_followed = true;
             let (compared_at, took) = (Instant::now(), begun.elapsed());
             if std::mem::take(&mut is_first) {
                 let rested = self.source.primaries.iter().map(|it| it.rested).sum();
@@ -133,6 +137,7 @@ impl<'o> Mirror<'o> {
         self.notifications.changes().has_gap = false;
         self.difference = None;
         self.refresh()?;
+        self.require_no_emptied_primary()?;
         self.copy_catalog()?;
         // The target comes first, so that removing keys makes room.
         let (limit, copied) = (self.target.databases(), self.copied);
@@ -174,6 +179,31 @@ impl<'o> Mirror<'o> {
         Ok(())
     }
 
+    /// After a restart without persistence, the target has the only copy of a primary's keys.
+    fn require_no_emptied_primary(&mut self) -> Result<()> {
+        let (limit, options) = (self.target.databases(), self.options);
+        let mut empty = Vec::new();
+        for (at, primary) in self.source.primaries.iter_mut().enumerate() {
+            empty.extend(primary.is_empty(limit, |key| is_skipped(options, key))?.then_some(at));
+        }
+        for db in (0..limit).filter(|_| !empty.is_empty()) {
+            self.select(db)?;
+            let mut cursor = b"0".to_vec();
+            loop {
+                let mut keys = keys::scan(self.target.entry(), &mut cursor)?;
+                keys.retain(|key| !is_skipped(options, key));
+                if let Some(at) = self.source.route(keys).into_keys().find(|at| empty.contains(at))
+                {
+                    bail!("{} of the source {EMPTIED}", self.source.primaries[at].node.address);
+                }
+                if cursor == b"0" {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Takes a step in the scan of a primary, or else of the target. Returns the number of keys.
     fn compare_page(&mut self, primary: Option<usize>, db: u64, cursor: &mut Key) -> Result<usize> {
         if let Some(at) = primary {
@@ -185,7 +215,7 @@ impl<'o> Mirror<'o> {
         let keys = keys::scan(self.target.entry(), cursor)?;
         let count = keys.len();
         // An earlier run may have copied a key that this one leaves out.
-        let (skipped, keys) = keys.into_iter().partition(|key| self.is_skipped(key));
+        let (skipped, keys) = keys.into_iter().partition(|key| is_skipped(self.options, key));
         keys::restore(&mut self.target, &self.token, db, skipped, |_, _| Ok(Dump::ABSENT))?;
         for (at, keys) in self.source.route(keys) {
             let surplus = self.source.primaries[at].request(db, |it| keys::missing(it, &keys))?;
@@ -206,10 +236,6 @@ impl<'o> Mirror<'o> {
         Ok(())
     }
 
-    fn is_skipped(&self, key: &[u8]) -> bool {
-        self.options.skip_key.iter().any(|it| it.as_bytes() == key)
-    }
-
     fn select(&mut self, db: u64) -> Result<()> {
         if std::mem::replace(&mut self.db, db) != db {
             self.target.entry().ask(&["SELECT", &db.to_string()])?;
@@ -219,17 +245,13 @@ impl<'o> Mirror<'o> {
 
     /// Copies or deletes those of the keys that differ.
     fn copy(&mut self, db: u64, mut keys: Vec<Key>) -> Result<()> {
-        keys.retain(|key| !self.is_skipped(key));
+        keys.retain(|key| !is_skipped(self.options, key));
         let (Some(key), limit) = (keys.first(), self.target.databases()) else { return Ok(()) };
         ensure!(db < limit, "{}: the target has only {limit} databases", failure(db, key));
         self.select(db)?;
         for (at, keys) in self.source.route(keys) {
-            let mut rest = &keys[..];
-            while !rest.is_empty() {
-                let primary = &mut self.source.primaries[at];
-                let window;
-                (window, rest) = rest.split_at(primary.window.min(rest.len()));
-                let values = primary.read(db, window)?;
+            for window in self.source.primaries[at].windows(db, &keys)? {
+                let values = self.source.primaries[at].read(db, window)?;
                 self.repair(db, window, &values)?;
             }
         }
@@ -252,7 +274,7 @@ impl<'o> Mirror<'o> {
             let deadline = copy.as_ref().and_then(KeyCopy::earliest_deadline);
             if self.options.cutover
                 && self.difference.is_none()
-                && !self.differs_by_expiry(key, &digest, deadline)?
+                && !self.differs_by_expiry(key, copy.as_ref(), &values[at])?
             {
                 self.difference = Some(describe(db, key));
             }
@@ -289,12 +311,16 @@ impl<'o> Mirror<'o> {
     fn differs_by_expiry(
         &mut self,
         key: &Key,
-        digest: &Value,
-        deadline: Option<u64>,
+        wanted: Option<&KeyCopy<'_>>,
+        original: &Original,
     ) -> Result<bool> {
         let own = Dump::parse(self.target.entry().ask(&[&b"MIGRATION.DUMP"[..], key])?)?;
-        let soon = self.time_at(Instant::now()) + SKEW_MS_MAX + TTL_TOLERANCE_MS;
-        Ok(own.digest == *digest || deadline.into_iter().chain(own.deadline).any(|it| it <= soon))
+        self.target.refresh()?;
+        let times = self.target.members.iter().filter_map(|it| it.state().number("time-ms"));
+        let is_estimated = matches!(original, Some((_, Expiry::After(..))));
+        let now_ms = times.max().unwrap_or(0) + if is_estimated { TTL_TOLERANCE_MS } else { 0 };
+        let wanted = wanted.map(KeyCopy::encode).unwrap_or_default();
+        Ok(is_equal_after_expiry(&wanted, &own.payload, now_ms))
     }
 
     /// Copies the function libraries, and records the data's origin.
@@ -324,10 +350,60 @@ impl<'o> Mirror<'o> {
     }
 }
 
+fn is_skipped(options: &MigrateOptions, key: &[u8]) -> bool {
+    options.skip_key.iter().any(|it| it.as_bytes() == key)
+}
+
+/// Compares two payloads of [`KeyCopy`] without the parts that either side may have expired.
+///
+/// The target has expired nothing after `now_ms`. The source's clock can be ahead, but not past a
+/// deadline that it still has. A new or renewed deadline is therefore a difference, however near.
+fn is_equal_after_expiry(source: &[u8], target: &[u8], now_ms: u64) -> bool {
+    let (source, target) = (KeyCopy::decode(source), KeyCopy::decode(target));
+    let first = source.as_ref().and_then(KeyCopy::earliest_deadline).unwrap_or(u64::MAX);
+    let limit = first.saturating_sub(1).clamp(now_ms, now_ms + SKEW_MS_MAX + TTL_TOLERANCE_MS);
+    let digest = |copy: Option<KeyCopy<'_>>| Some(copy?.live_at(limit)?.digest());
+    digest(source) == digest(target)
+}
+
 fn unreadable(db: u64, key: &[u8], why: Refused) -> anyhow::Error {
     let why = match why {
         Refused::Footer => "its DUMP payload is damaged, or has a newer version than Trefoil reads",
         Refused::Format => "its type is not supported",
     };
     anyhow!("{}: {why}", failure(db, key))
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_commands::rdb::{self, Fields};
+    use trefoil_store::collection::Field;
+
+    use super::*;
+
+    /// Each field has a name and a deadline. A hash without fields is absent.
+    fn hash(fields: &[(&str, u64)]) -> Vec<u8> {
+        let mut all = Fields::default();
+        for &(name, deadline) in fields {
+            all.push(Field { name: name.as_bytes(), value: b"1", deadline: Some(deadline) });
+        }
+        if all.is_empty() {
+            return Vec::new();
+        }
+        KeyCopy::of_dump(&rdb::encode(&rdb::Value::Hash(all)), None).unwrap().encode()
+    }
+
+    #[test]
+    fn a_near_deadline_excuses_only_the_expiry_itself() {
+        let is_equal = |source: &[(&str, u64)], target: &[(&str, u64)]| {
+            is_equal_after_expiry(&hash(source), &hash(target), 10_000)
+        };
+        let (past, near, far) = (("a", 10_000), ("a", 10_500), ("b", 99_000));
+        assert!(is_equal(&[past, far], &[far]), "expired on the target");
+        assert!(is_equal(&[far], &[near, far]) && is_equal(&[], &[near]), "expired on the source");
+        assert!(!is_equal(&[near], &[]), "created");
+        assert!(!is_equal(&[("a", 10_600)], &[near]), "renewed");
+        assert!(!is_equal(&[], &[near, far]), "deleted");
+        assert!(!is_equal(&[past, far], &[("c", 99_000)]), "another field was written");
+    }
 }

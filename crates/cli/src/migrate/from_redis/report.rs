@@ -78,19 +78,25 @@ fn notifications(source: &mut Source) -> Result<String> {
     })
 }
 
-/// Compares the clocks of all primaries that allow TIME with the target's.
+/// Compares the clocks of all primaries with the target's. One that cannot be read is a warning too.
 pub(super) fn skew_warning(source: &mut Source, target: &mut Cluster) -> Result<Option<String>> {
     let mut target_ms = || {
         target.refresh()?;
         anyhow::Ok(target.state().number("time-ms").unwrap_or(0))
     };
     let (before_ms, mut times) = (target_ms()?, Vec::new());
+    source.refresh()?;
     for primary in &mut source.primaries {
         let reply = primary.node.ask_if_allowed(&["TIME"])?;
         let part = |at: usize| parse_u64(reply.as_ref()?.as_elements()?.get(at)?.as_bytes()?);
-        times.extend(
-            part(0).zip(part(1)).map(|(s, us)| s.saturating_mul(1_000).saturating_add(us / 1_000)),
-        );
+        let us = part(0).zip(part(1)).map(|(s, us)| s.saturating_mul(1_000_000).saturating_add(us));
+        let Some(us) = us.or_else(|| primary.number("server_time_usec")) else {
+            return Ok(Some(format!(
+                "The clock of {} cannot be read, so keys could expire early or late. Allow TIME.",
+                primary.node.address
+            )));
+        };
+        times.push(us / 1_000);
     }
     // Slow replies widen the interval, and so are not mistaken for a difference.
     let after_ms = target_ms()?.max(before_ms);

@@ -10,19 +10,21 @@ use trefoil_migrate::topology::{self, Address, Naming, View};
 use trefoil_replica::export::redis_links::Slots;
 use trefoil_status::record::{rows, text};
 use trefoil_wire::address::join;
-use trefoil_wire::resp::client::Value;
+use trefoil_wire::resp::client::{Value, encode_command};
 
 use crate::connection::{AskError, Connection, Connector};
 use crate::migrate::MigrateOptions;
 use crate::migrate::check::info_field;
 use crate::migrate::cluster::{Member, Seeds, Temporary};
-use crate::migrate::keys::{Key, about, bytes, for_each_key};
+use crate::migrate::keys::{Key, about, bytes, for_each_key, scan};
 use crate::target::{Target, is_denial};
 
 const DEFAULT_LOAD_PERCENT: u32 = 25;
 /// The most keys, and the intended bytes, that a primary buffers for one request.
 const WINDOW_KEYS_MAX: usize = 256;
-const WINDOW_BYTES: usize = 1 << 20;
+const WINDOW_BYTES: u64 = 1 << 20;
+/// The assumed size of each value if the source refuses MEMORY USAGE.
+const UNKNOWN_BYTES: u64 = WINDOW_BYTES / 16;
 
 /// Whether the source is a Redis or Valkey. Returns `None` if none of its nodes answers.
 pub(in crate::migrate) fn is_redis(seeds: &Seeds) -> Option<bool> {
@@ -110,13 +112,12 @@ pub(super) struct Primary {
     pub(super) info: String,
     /// The time spent waiting to keep the load down.
     pub(super) rested: Duration,
-    /// The number of keys to read at once. It adapts to the size of the values.
-    pub(super) window: usize,
     slots: Slots,
     db: u64,
     load_percent: u32,
     ready_at: Instant,
     has_expire_time: Option<bool>,
+    has_memory_usage: bool,
 }
 
 impl Primary {
@@ -161,6 +162,44 @@ impl Primary {
         result
     }
 
+    /// Whether it has no keys, apart from those that the migration leaves out.
+    pub(super) fn is_empty(
+        &mut self,
+        limit: u64,
+        is_skipped: impl Fn(&Key) -> bool,
+    ) -> Result<bool> {
+        for db in self.databases(limit)?.into_keys() {
+            let mut cursor = b"0".to_vec();
+            let keys = self.request(db, |node| scan(node, &mut cursor))?;
+            if cursor != b"0" || !keys.iter().all(&is_skipped) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Divides keys into the groups to read at once.
+    pub(super) fn windows<'k>(&mut self, db: u64, keys: &'k [Key]) -> Result<Vec<&'k [Key]>> {
+        let mut sizes = vec![UNKNOWN_BYTES; keys.len()];
+        if self.has_memory_usage && keys.len() > 1 {
+            self.has_memory_usage = self.request(db, |node| {
+                let (mut request, mut is_allowed) = (Vec::new(), false);
+                for key in keys {
+                    encode_command(&mut request, &[b"MEMORY", b"USAGE", key]);
+                }
+                node.send(&request)?;
+                for size in &mut sizes {
+                    if let Some(reply) = node.receive_if_allowed()? {
+                        (*size, is_allowed) =
+                            (reply.as_integer().unwrap_or(0).unsigned_abs(), true);
+                    }
+                }
+                Ok(is_allowed)
+            })?;
+        }
+        Ok(split_by_size(keys, &sizes))
+    }
+
     /// Reads keys. A write between the reads of an expiry and of its value is like one after both:
     /// its notification, or the next comparison, corrects the copy.
     pub(super) fn read(&mut self, db: u64, keys: &[Key]) -> Result<Vec<Original>> {
@@ -170,7 +209,7 @@ impl Primary {
         }
         let is_absolute = self.has_expire_time == Some(true);
         let command: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
-        let values: Vec<_> = self.request(db, |node| {
+        self.request(db, |node| {
             let sent_at = Instant::now();
             node.send(&[for_each_key(command, keys), for_each_key(b"DUMP", keys)].concat())?;
             let mut next = |key: &Key| node.receive().map_err(about(db, key));
@@ -189,12 +228,22 @@ impl Primary {
                 }
             };
             keys.iter().zip(times).map(value).collect()
-        })?;
-        let bytes: usize = values.iter().flatten().map(|(payload, _)| payload.len()).sum();
-        let fitting = keys.len() * WINDOW_BYTES / bytes.max(1);
-        self.window = fitting.clamp(1, WINDOW_KEYS_MAX.min(2 * self.window));
-        Ok(values)
+        })
     }
+}
+
+/// A key that exceeds [`WINDOW_BYTES`] is alone in its group.
+fn split_by_size<'k>(keys: &'k [Key], sizes: &[u64]) -> Vec<&'k [Key]> {
+    let (mut windows, mut start, mut total) = (Vec::new(), 0, 0_u64);
+    for (at, &size) in sizes.iter().enumerate() {
+        total = total.saturating_add(size);
+        if at > start && (total > WINDOW_BYTES || at - start == WINDOW_KEYS_MAX) {
+            windows.push(&keys[start..at]);
+            (start, total) = (at, size);
+        }
+    }
+    windows.push(&keys[start..]);
+    windows
 }
 
 /// The source as one attempt sees it.
@@ -258,12 +307,12 @@ impl Source {
                 node,
                 info: String::new(),
                 rested: Duration::ZERO,
-                window: 1,
                 slots,
                 db: 0,
                 load_percent: options.max_load.unwrap_or(default_load),
                 ready_at: Instant::now(),
                 has_expire_time: None,
+                has_memory_usage: true,
             });
         }
         let mut source = Source { primaries, is_cluster };
@@ -334,4 +383,17 @@ impl Source {
 fn owners_in(views: &[View]) -> Result<Vec<topology::Primary>> {
     topology::primaries(views, &Slots::all())
         .map_err(|slots| Temporary(format!("the source has no primary for slots {slots}")).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_values_after_small_ones_are_read_one_at_a_time() {
+        let sizes = [&[50; 300][..], &[20 << 20; 3], &[UNKNOWN_BYTES; 17]].concat();
+        let keys = vec![Key::new(); sizes.len()];
+        let lens = Vec::from_iter(split_by_size(&keys, &sizes).iter().map(|it| it.len()));
+        assert_eq!(lens, [256, 44, 1, 1, 1, 16, 1]);
+    }
 }
