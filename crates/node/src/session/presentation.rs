@@ -47,7 +47,8 @@ pub enum PartitionMap {
     /// One node is the master of all slots, and the others are its replicas. Each answers for all
     /// keys.
     OneShard,
-    /// Each node is the master of a shard, and answers for the keys of its slots.
+    /// Each node is the master of a shard. It still answers DBSIZE, KEYS and SCAN for all keys,
+    /// because a client whose map is outdated would otherwise miss some without an error.
     ShardPerNode,
 }
 

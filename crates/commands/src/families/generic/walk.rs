@@ -84,7 +84,7 @@ fn scan(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let cursor = parse_u64(call.arg(1)).ok_or(CommandError::Other("ERR invalid cursor"))?;
     let filter = Filter::parse(call)?;
     let mut keys: Vec<Box<[u8]>> = Vec::new();
-    let next = call.txn.scan_within(cursor, filter.count, |visited| {
+    let next = call.txn.scan(cursor, filter.count, |visited| {
         let wanted = filter.type_name.is_none_or(|name| name == visited.kind.name())
             && filter.pattern.is_none_or(|pattern| glob_match(pattern, visited.key));
         if wanted {

@@ -168,10 +168,6 @@ impl Router<'_> {
     /// Routes a command that this node's shard or region handles.
     fn route_by_role(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         let role = self.replica.replication.role();
-        if role != Role::Leading {
-            // Only a leader's routing sets it, so it may be left from an earlier role.
-            self.executor.set_within(None);
-        }
         if role != Role::Leading && self.ends_wait(session, command) {
             return Route::refuse(Refusal::UnblockedByRoleChange);
         }

@@ -5,7 +5,6 @@
 
 use trefoil_clock::Shards;
 
-use super::scan::cursor_within;
 use super::{VisitedKey, count_within, each_key_of_table, random_key_of_table, scan_table};
 use crate::txn::Txn;
 
@@ -16,18 +15,6 @@ impl Txn<'_> {
         let next = scan_table(self.keyspace, self.writer, self.table, cursor, count, visit);
         self.depend_on_last_record();
         next
-    }
-
-    /// Like [`Txn::scan`], but skips the partitions that the command is not confined to.
-    pub fn scan_within(
-        &mut self,
-        cursor: u64,
-        count: usize,
-        visit: impl FnMut(VisitedKey<'_>),
-    ) -> u64 {
-        let Some(shards) = self.writer.within else { return self.scan(cursor, count, visit) };
-        let next = cursor_within(cursor, shards).map_or(0, |it| self.scan(it, count, visit));
-        if next == 0 { 0 } else { cursor_within(next, shards).unwrap_or(0) }
     }
 
     /// A live key of the selected database, see [`crate::walk::random_key`].

@@ -14,7 +14,7 @@
 //! Invariant: a step visits exactly the keys from its cursor up to the next one. A key that exists
 //! throughout is therefore visited, however the index grows or shrinks meanwhile.
 
-use trefoil_clock::{ShardId, Shards};
+use trefoil_clock::ShardId;
 
 use super::{SLOTS_PER_STRIPE, VisitedKey, visited_key_of};
 use crate::entry::Entry;
@@ -40,12 +40,6 @@ const EXTRA_KEYS_MAX: usize = 1_000;
 #[must_use]
 pub fn shard_of_cursor(cursor: u64) -> ShardId {
     shard_of_stripe(usize::from(slot_of_cursor(cursor) / SLOTS_PER_STRIPE))
-}
-
-/// The first cursor from `cursor` on that is in one of these partitions.
-pub(super) fn cursor_within(cursor: u64, shards: Shards) -> Option<u64> {
-    let mut cursors = (cursor / STRIPE..STRIPES as u64).map(|stripe| cursor.max(stripe * STRIPE));
-    cursors.find(|cursor| shards.has(shard_of_cursor(*cursor)))
 }
 
 /// The first slot of the stripe in which SCAN continues at a cursor.

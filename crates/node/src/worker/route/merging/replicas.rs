@@ -19,8 +19,8 @@ use trefoil_wire::refusal::Refusal;
 
 use super::quorum::WATCH;
 use crate::fan_out::{Part, is_incomplete};
+use crate::session::Session;
 use crate::session::transaction::Queue;
-use crate::session::{PartitionMap, Session};
 use crate::table::Entry;
 use crate::worker::Router;
 use crate::worker::errors::wrong_arity;
@@ -51,14 +51,8 @@ impl Router<'_> {
         let is_about_all = policy == Some("all_shards")
             && !entry.spec.flags.has(Flags::CATALOG)
             && !session.is_from_member();
-        let reads_all = kind == Kind::Scan || (kind == Kind::Read && is_about_all);
         let (partitions, shows_all) = match kind {
             _ if command.is_queued || self.executor.is_nested() => return local(None),
-            _ if reads_all
-                && session.partition_map(self.node) == Some(PartitionMap::ShardPerNode) =>
-            {
-                return self.route_to_own_share(term);
-            }
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
             Kind::Asks if is_about_all && self.awaits_remote_writes(session, entry) => {
                 (Shards::DATA, false)
@@ -115,17 +109,6 @@ impl Router<'_> {
                 it.shards.includes(partitions) && !it.shards.includes(Shards::DATA)
             });
         runs_script && !lacks_terms && merging.quorum_marks().served().includes(Shards::DATA)
-    }
-
-    /// Confines a read of all keys to the partitions that the client's slot map gives this node.
-    fn route_to_own_share(&mut self, term: Option<Term>) -> Route {
-        let merging = &self.replica.merging;
-        let share = merging.listed_partitions(merging.map().own());
-        if !merging.quorum_marks().served().includes(share) {
-            return Route::refuse(Refusal::NoReplicaReachable);
-        }
-        self.executor.set_within(Some(share));
-        Route::Local(Scope { partitions: Some(share).filter(|it| !it.is_empty()), term })
     }
 
     /// The node that the session should stay with, if any.
