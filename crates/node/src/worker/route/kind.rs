@@ -73,7 +73,10 @@ pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
 /// transaction.
 pub(super) fn is_node_transaction(session: &Session) -> bool {
     session.queue().is_some_and(|queue| {
-        queue.calls().all(|call| Kind::of(call.entry) == Kind::Local)
+        // Some forms of KEYSPACE ALTER write to the catalog.
+        let is_local =
+            |entry: &Entry| Kind::of(entry) == Kind::Local && entry.full_name != "keyspace|alter";
+        queue.calls().all(|call| is_local(call.entry))
             && queue.calls().any(|call| is_about_connection(call.entry))
             && !queue.flags().has_any(Flags::WRITE | Flags::MAY_REPLICATE)
             && !session.is_watching()
