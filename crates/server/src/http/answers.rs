@@ -85,7 +85,7 @@ pub(super) struct Answers {
     pub(super) probe: ForwardingProbe,
     access: Access,
     data: DataRoutes,
-    pub(super) collector: OnceLock<Collector>,
+    pub(super) collector: OnceLock<Arc<Collector>>,
 }
 
 impl Answers {
@@ -186,7 +186,7 @@ impl Answers {
     fn metrics(&self, now_ms: u64, format: Format) -> String {
         let node = self.node().ok();
         let member = node.as_ref().filter(|node| !node.topology().is_proxy());
-        let health = member.zip(self.collector.get()).map(|(node, it)| it.health(node));
+        let health = member.zip(self.collector.get()).and_then(|(node, it)| it.health(node));
         exposition(node.as_ref(), health, now_ms, format)
     }
 

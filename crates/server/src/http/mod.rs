@@ -70,7 +70,7 @@ impl Http {
         }
         crate::credentials::probe_members(node, connector)?;
         let collector = Collector::start(node, connector)?;
-        self.answers.collector.get_or_init(|| collector);
+        self.answers.collector.get_or_init(|| Arc::new(collector));
         Ok(())
     }
 

@@ -7,7 +7,7 @@ mod fetcher;
 mod lag_history;
 mod slot_positions;
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,8 @@ use lag_history::Recorder;
 
 /// All requests within this time share one collection.
 const CACHE_FOR: Duration = Duration::from_millis(500);
+/// How long a scrape waits for the collection that it has started.
+const HEALTH_WAIT: Duration = Duration::from_millis(500);
 /// The longest chain is a manual follower, its leader, another region's leader, and its followers.
 const ROUNDS: usize = 4;
 /// Further status links are closed while this many wait for their report.
@@ -41,6 +43,9 @@ pub(crate) struct Collector {
     recorder: Recorder,
     /// Locked during a collection, so that only one runs.
     cached: Mutex<Option<(Instant, Collected)>>,
+    /// The last result of [`Collector::health`], and whether a thread is finding the next.
+    health: Mutex<Option<Health>>,
+    is_finding_health: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -75,17 +80,42 @@ impl Collector {
         }
         let (fetcher, recorder) =
             (Fetcher::new(connector.clone()), Recorder::start(node, connector)?);
-        Ok(Collector { connector: connector.clone(), fetcher, recorder, cached: Mutex::default() })
+        Ok(Collector {
+            connector: connector.clone(),
+            fetcher,
+            recorder,
+            cached: Mutex::default(),
+            health: Mutex::default(),
+            is_finding_health: AtomicBool::new(false),
+        })
     }
 
-    /// The status as `node` sees it, with the names that `reader` may see. Blocks while it collects.
+    /// The status as `node` sees it, with the names that `reader` may see. It blocks to collect.
     pub(crate) fn status(&self, node: &Node, reader: Reader<'_>) -> Arc<Status> {
         self.status_and_peers(node, reader).0
     }
 
-    /// The health of the cluster as `node` sees it. Blocks while it collects.
-    pub(crate) fn health(&self, node: &Node) -> Health {
-        self.collected(node).status.health
+    /// The health of the cluster as `node` sees it. If the collection is slow, as with a peer that
+    /// hangs, this is the result of the one before, so that a scrape never times out.
+    pub(crate) fn health(self: &Arc<Self>, node: &Arc<Node>) -> Option<Health> {
+        if !self.is_finding_health.swap(true, Relaxed) {
+            let (collector, node) = (Arc::clone(self), Arc::clone(node));
+            let (done, finished) = mpsc::channel::<()>();
+            let find = move || {
+                let health = collector.collected(&node).status.health;
+                *collector.health.lock().unwrap_or_else(PoisonError::into_inner) = Some(health);
+                collector.is_finding_health.store(false, Relaxed);
+                drop(done);
+            };
+            match threads::spawn("health", find) {
+                Ok(_) => _ = finished.recv_timeout(HEALTH_WAIT),
+                Err(_) => {
+                    self.is_finding_health.store(false, Relaxed);
+                    return None;
+                }
+            }
+        }
+        *self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The last hour of lag, from all nodes that answer. Blocks while it collects.
