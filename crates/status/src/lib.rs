@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod conflicts;
 mod counters;
 mod decode;
+mod excerpt;
 mod home_figures;
 #[expect(missing_docs, reason = "most fields are JSON keys; see docs/formats/status.md")]
 pub mod key;

@@ -11,7 +11,7 @@
 use trefoil_replica::health::Cause;
 use trefoil_wire::resp::client::Value;
 
-use crate::key::unescape;
+use crate::excerpt::unescape;
 use crate::record::Record;
 
 /// Stands for a name that the reader may not see.

@@ -106,16 +106,10 @@ pub(super) fn banner(
             escape(&dir.to_string_lossy())
         ));
     }
-    if let Some(url) = console {
-        text.push_str(&format!("\nThe web console is at {}", escape(&url)));
-    } else if let Some(first) = nodes.first().filter(|_| !layout.overrides_http()) {
-        let (http, port) = (layout.http_port(first.node), layout.client_port(first.node));
-        text.push_str(&format!("\nThe web console is at http://127.0.0.1:{http}/"));
-        if !needs_login {
-            text.push_str(&format!(
-                "\n`trefoil console -p {port}` prints a link that also shows keys."
-            ));
-        }
+    match (console, nodes.first().filter(|_| !layout.overrides_http())) {
+        (Some(url), _) => text.push_str(&format!("\nThe web console is at {}", escape(&url))),
+        (None, Some(first)) => text.push_str(&console_without_token(layout, first, needs_login)),
+        (None, None) => {}
     }
     if let (Some(first), Some(last)) =
         (layout.memcache_port(0), layout.memcache_port(layout.nodes().end - 1))
@@ -141,6 +135,21 @@ pub(super) fn banner(
     if needs_login {
         text.push_str("\nClients must log in. For redis-cli and trefoil, set REDISCLI_AUTH.");
     }
+    text + &first_steps(layout, nodes)
+}
+
+fn console_without_token(layout: &Layout, first: &Running, needs_login: bool) -> String {
+    let (http, port) = (layout.http_port(first.node), layout.client_port(first.node));
+    let address = format!("\nThe web console is at http://127.0.0.1:{http}/");
+    match needs_login {
+        true => address,
+        false => format!("{address}\n`trefoil console -p {port}` prints a link that shows keys."),
+    }
+}
+
+/// The end of the banner: what the cluster promises, and commands to try.
+fn first_steps(layout: &Layout, nodes: &[Running]) -> String {
+    let mut text = String::new();
     let writer = nodes.iter().find(|it| it.state == Readiness::Writes);
     let (reader, promise) = if layout.is_leaderless() {
         (nodes.last(), "Reads and writes use a majority quorum".to_owned())

@@ -88,8 +88,8 @@ impl Node {
         }
     }
 
-    /// Notes whether the node has its cluster's users. Call it before admitting a connection, and in
-    /// each turn while [`Node::lacked_users`].
+    /// Notes whether the node has its cluster's users. Call it before admitting a connection, and
+    /// in each turn while [`Node::lacked_users`].
     pub(crate) fn note_user_sync(&self, now_ms: u64) {
         let offset_ms = now_ms.wrapping_sub(self.replica.control_plane.lease.now_ms());
         self.acl.clock_offset_ms.store(offset_ms, Relaxed);
@@ -118,7 +118,7 @@ impl Node {
     }
 
     /// Whether a connection that got in without the password, which was stored at `protected_ms`,
-    /// may have done so only because this node had yet to learn of it. The others stay, as in Redis.
+    /// may have done so only because this node had yet to learn of it. Others stay, as in Redis.
     pub(crate) fn was_admitted_by_mistake(&self, opened_ms: u64, protected_ms: u64) -> bool {
         let synced_ms = self.acl.synced_ms.load(Relaxed);
         protected_ms < opened_ms.saturating_sub(CLOCK_MARGIN_MS).max(synced_ms)

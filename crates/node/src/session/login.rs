@@ -36,8 +36,8 @@ pub struct Login {
     pub(crate) changes_users: bool,
     /// The node itself sends the commands, so no user's rules apply.
     is_internal: bool,
-    /// When the connection was opened, in Unix milliseconds, if it got in while the default user had
-    /// no stored password. Otherwise 0.
+    /// When the connection was opened, in Unix milliseconds, if it got in while the default user
+    /// had no stored password. Otherwise 0.
     pub(crate) open_since_ms: u64,
 }
 

@@ -179,8 +179,8 @@ impl Stats {
         self.log_if_slow(entry, session, args, nanos);
     }
 
-    /// Ends a command that a forwarding node has sent by itself. It does not count, and monitors see
-    /// only the MULTI that frames a client's transaction.
+    /// Ends a command that a forwarding node has sent by itself. It does not count, and monitors
+    /// see only the MULTI that frames a client's transaction.
     pub(super) fn on_stream_protocol(&mut self, entry: &Entry, session: &Session, args: Args<'_>) {
         self.stopwatch.start();
         if entry.is_multi() {

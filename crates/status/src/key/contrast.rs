@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::text::escape;
+use crate::excerpt::escape;
 
 /// The most bytes that are shown of the difference, and on each side of it.
 const DIFFERENCE_BYTES_MAX: usize = 96;

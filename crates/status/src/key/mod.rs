@@ -8,13 +8,13 @@ mod contrast;
 mod copy;
 mod reference;
 mod resolve;
-mod text;
 
 use serde::Serialize;
 use trefoil_wire::refusal::Code;
 use trefoil_wire::resp::client::Value;
 
 use crate::cluster::{Link, Node, Status};
+pub use crate::excerpt::{Excerpt, escape, unescape};
 use crate::report::Shard;
 use crate::text::{node_count, span};
 use content::Content;
@@ -23,7 +23,6 @@ pub use contrast::Contrast;
 pub use copy::{Element, Sibling, SiblingGroup, StoredValue};
 use copy::{Held, OTHER_VALUE};
 pub use reference::KeyRef;
-pub use text::{Excerpt, escape, unescape};
 
 /// The nodes that are asked in turn where a key belongs.
 const LOCATORS_MAX: usize = 3;
