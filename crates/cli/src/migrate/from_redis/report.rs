@@ -78,7 +78,8 @@ fn notifications(source: &mut Source) -> Result<String> {
     })
 }
 
-/// Compares the clocks of all primaries with the target's. One that cannot be read is a warning too.
+/// Compares the clocks of all primaries with the target's. One that cannot be read is a warning
+/// too.
 pub(super) fn skew_warning(source: &mut Source, target: &mut Cluster) -> Result<Option<String>> {
     let mut target_ms = || {
         target.refresh()?;
