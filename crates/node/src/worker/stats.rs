@@ -120,9 +120,9 @@ impl Stats {
     pub(super) fn end_script(&mut self, restarts: bool) {
         self.is_in_script = false;
         if restarts {
-            self.script_calls.clear()
+            self.script_calls.clear();
         } else {
-            self.count_script_calls()
+            self.count_script_calls();
         }
         self.script_calls.shrink_to(SCRIPT_CALLS_KEPT);
     }
