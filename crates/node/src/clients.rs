@@ -49,6 +49,8 @@ struct Entry {
     record: Arc<ClientRecord>,
     /// A WebSocket hub has opened it, and accounts for its memory.
     serves_editors: bool,
+    /// False for a node's own stream, and for one that repeats a client of this node.
+    is_listed: bool,
 }
 
 impl Default for Clients {
@@ -77,7 +79,8 @@ impl Clients {
         let id = self.next_id.fetch_add(1, Relaxed);
         let address = Address { worker, slot, id };
         let record = Arc::new(ClientRecord::new(address, peer, local, now_ms));
-        self.lock().insert(id, Entry { record: Arc::clone(&record), serves_editors: false });
+        let entry = Entry { record: Arc::clone(&record), serves_editors: false, is_listed: true };
+        self.lock().insert(id, entry);
         record
     }
 
@@ -100,6 +103,16 @@ impl Clients {
     #[must_use]
     pub fn all(&self) -> Vec<Arc<ClientRecord>> {
         self.lock().values().map(|it| Arc::clone(&it.record)).collect()
+    }
+
+    /// The connections that CLIENT LIST shows, oldest first.
+    #[must_use]
+    pub fn listed(&self) -> Vec<Arc<ClientRecord>> {
+        self.lock().values().filter(|it| it.is_listed).map(|it| Arc::clone(&it.record)).collect()
+    }
+
+    pub(crate) fn unlist(&self, id: u64) {
+        self.lock().entry(id).and_modify(|it| it.is_listed = false);
     }
 
     /// Like [`Clients::all`], without the sessions of WebSocket hubs.
@@ -201,8 +214,6 @@ pub struct Labels {
     pub lib_name: Box<[u8]>,
     /// CLIENT SETINFO LIB-VER.
     pub lib_version: Box<[u8]>,
-    /// CLIENT LIST omits it: it is a node's own stream, or repeats a client of this node.
-    pub is_unlisted: bool,
 }
 
 impl Labels {

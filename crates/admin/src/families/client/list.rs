@@ -50,11 +50,9 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     call.session.publish(now_ms);
     let mut lines = Vec::new();
     let clients = &call.worker.node.clients;
-    for record in clients.all() {
-        if !record.with_labels(|it| it.is_unlisted) && filter.fits(&record, own, now_ms) {
-            record.describe(now_ms, &mut lines);
-            lines.push(b'\n');
-        }
+    for record in clients.listed().iter().filter(|record| filter.fits(record, own, now_ms)) {
+        record.describe(now_ms, &mut lines);
+        lines.push(b'\n');
     }
     call.reply().verbatim(*b"txt", &lines);
     Ok(Flow::Continue)

@@ -58,11 +58,14 @@ impl EventLoop {
         let place = (self.worker.index as u32, key as u32);
         let peer = header.client.as_ref().map_or(origin.peer, |client| client.address);
         let record = clients.register(place, peer, origin.local, self.environment.wall_ms());
-        record.relabel(|labels| {
-            labels.name = header.client.as_ref().map(|it| it.name[..].into()).unwrap_or_default();
+        match &header.client {
+            Some(client) => record.relabel(|labels| labels.name = client.name[..].into()),
+            None => clients.unlist(record.address.id),
+        }
+        if origin.trust == Trust::SameNode {
             // On its own node, the client is listed already.
-            labels.is_unlisted = header.client.is_none() || origin.trust == Trust::SameNode;
-        });
+            clients.unlist(record.address.id);
+        }
         let mut session = Session::new(record, Restrictions::default());
         match self.start_session(&mut session, origin, &header) {
             Ok(purpose) if !purpose.starts_session() => {
