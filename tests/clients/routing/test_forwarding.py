@@ -362,7 +362,7 @@ def assert_each_key_once(world, keys, count):
         assert {node.port for node in client.get_primaries()} == listed.keys()
         rows = client.cluster_nodes()
         assert len(rows) == len(world.nodes) and sum("master" in row["flags"] for row in rows.values()) == count
-        asked = client.PRIMARIES if count == 1 else client.get_random_node()
+        asked = client.PRIMARIES if count == 1 else client.RANDOM
         assert client.dbsize(target_nodes=asked) == len(keys)
         assert sorted(client.keys(target_nodes=asked)) == keys
         assert sorted(client.scan_iter(count=3, target_nodes=asked)) == keys

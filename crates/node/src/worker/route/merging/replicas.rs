@@ -75,9 +75,12 @@ impl Router<'_> {
         let may_split = is_about_all || policy == Some("multi_shard");
         let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
         let preferred = self.preference(session, command, merging);
-        let redirects = session.redirects_to_replicas(&self.replica.settings);
+        // A client follows MOVED by the slot of a key, so a command without one is forwarded.
+        let redirects = session.redirects_to_replicas(&self.replica.settings)
+            && !is_about_all
+            && !matches!(kind, Kind::End | Kind::Asks | Kind::Scan);
         match merging.endpoint_of(partitions, may_split, preferred, is_avoided) {
-            Ok(endpoint) if redirects && !matches!(kind, Kind::End | Kind::Asks) => {
+            Ok(endpoint) if redirects => {
                 Route::moved(first_slot(command), &endpoint.host, endpoint.port)
             }
             Ok(endpoint) => Route::to_endpoint(endpoint, kind),
