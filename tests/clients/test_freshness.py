@@ -139,7 +139,9 @@ def test_a_transaction_with_a_mistake_is_not_executed(shared, protocol):
     with RawConnection(shared[1].port, protocol) as connection:
         for mistake in ([b"NONSENSE"], [b"GET"], [b"CLIENT", b"ID"], [b"SUBSCRIBE", b"c"]):
             replies = connection.ask([[b"SET", b"k", b"1"], [b"MULTI"], [b"SET", b"k", b"2"], mistake, [b"EXEC"]])
-            assert [reply[:1] for reply in replies] == [b"+", b"+", b"+", b"-", b"-"], replies
+            # A command for the follower itself is queued, and EXEC refuses it beside a write.
+            queued = b"+" if mistake[0] in (b"CLIENT", b"SUBSCRIBE") else b"-"
+            assert [reply[:1] for reply in replies] == [b"+", b"+", b"+", queued, b"-"], replies
             assert replies[-1].startswith(b"-EXECABORT"), replies
             assert connection.ask([[b"GET", b"k"], [b"EXEC"]])[0] == b"$1\r\n1\r\n"
         replies = connection.ask([[b"MULTI"], [b"SET", b"k", b"3"], [b"DISCARD"], [b"GET", b"k"]])

@@ -53,7 +53,7 @@ def test_a_limited_and_compressed_sync_shows_its_progress_and_resumes(node):
         until(lambda: follower.info().get("master_sync_read_bytes", 0) > 10_000, "a transfer")
         row = until(lambda: "snapshot-left-ms" in (it := link_to(leader, follower)) and it, "an estimate")
         assert row["snapshot-left-ms"] > 10_000 and row["round-trip-ms"] is not None and saved_bytes(row) > 0
-        progress = re.compile(r"snapshot,? \d+ %, [\d.]+ k?B/s, .* left")
+        progress = re.compile(r"snapshot,? \d+ %, [\d.]+ (Ki)?B/s, .* left")
         until(lambda: progress.search(trefoil("status", "-p", leader.port, code=None)), "the time left")
         link.cut()
         until(lambda: re.search(r"starting at byte [1-9]", follower.log.read_text()), "a resumed transfer")

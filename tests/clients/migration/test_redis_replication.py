@@ -261,7 +261,7 @@ def test_both_directions_with_passwords_and_mutual_tls(start_redis, node, tmp_pa
 
 @pytest.mark.needs("redis-cli")
 def test_redis_cli_gets_a_point_in_time_rdb(start_redis, node, tmp_path):
-    server, keys = node(), [b"key:%d" % at for at in range(40)]
+    server, keys = node(save_rdb="valkey"), [b"key:%d" % at for at in range(40)]
     populate(server)
     clusters.fill(server, 10_000)
     with writing(server, lambda _: [[b"MULTI"], *([b"APPEND", key, b"x"] for key in keys), [b"EXEC"]] * 10) as wait:

@@ -40,7 +40,7 @@ def is_read_after(push, key, entry, leader):
                 listener.reply()
         # The start of a proxy's invalidation feed invalidates all keys.
         is_on_feed = push == "invalidation" and entry.info("proxy")
-        until(lambda: not is_on_feed or leader.info("clients")["tracking_clients"], "the feed")
+        until(lambda: not is_on_feed or leader.info("stats")["tracking_total_prefixes"], "the feed")
         with Client(leader) as writer:
             writer("MULTI", f"SET {key} new", (in_transaction or "PING").format(key=key), "EXEC")
         if afterwards:

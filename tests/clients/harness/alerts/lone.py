@@ -25,7 +25,7 @@ def lone(site: Site) -> None:
     site.add(changes_max_retained_log=MB, dbfilename="dump.rdb")
 
 
-@lone.state(Alert("out-of-memory", "above maxmemory", "maxmemory"), Alert("writes-refused", "memory", "maxmemory"))
+@lone.state(Alert("out-of-memory", "above maxmemory", "LARGEST KEYS"), Alert("writes-refused", "memory", "LARGEST"))
 def full_memory(site: Site) -> Steps:
     (node,) = site.nodes
     node.writes("large", "v" * 2 * MB)
@@ -39,7 +39,7 @@ def full_memory(site: Site) -> Steps:
     node.configure(maxmemory=0)
 
 
-@lone.state(Alert("memory-low", "maxmemory", "maxmemory"))
+@lone.state(Alert("memory-low", "maxmemory", "LARGEST KEYS"))
 def nearly_full_memory(site: Site) -> Steps:
     (node,) = site.nodes
     fill(node, 80, 100_000)

@@ -49,7 +49,7 @@ def frozen_source(site: Site) -> Steps:
     node.configure(max_lag_ms=0)
 
 
-@from_redis.state(Alert("source-too-large", f"maxmemory is {MB}", "maxmemory"))
+@from_redis.state(Alert("source-too-large", f"maxmemory is {MB}", "LARGEST KEYS"))
 def large_source(site: Site) -> Steps:
     (node,) = site.nodes
     node.configure(maxmemory=MB)
