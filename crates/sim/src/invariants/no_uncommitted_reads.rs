@@ -21,8 +21,11 @@ impl Checker {
         self.outages.remove(&host);
         self.check_shown(host, id);
         let Some((epoch, lsn)) = self.history.writes[id].record else { return };
-        if self.promises.syncs_always && self.epochs[&epoch].logged_by(epoch.1).durable < lsn {
-            self.fail("P1", format!("n{host} acknowledges write {id} before its leader synced it"));
+        // After a failover, a forwarded write's reply comes from the new leader's log.
+        let mut leaders = self.epochs.keys().filter(|it| **it == epoch || it.0 > epoch.0);
+        let is_synced = leaders.any(|it| self.epochs[&epoch].logged_by(it.1).durable >= lsn);
+        if self.promises.syncs_always && !is_synced {
+            self.fail("P1", format!("n{host} acknowledges write {id} before a leader synced it"));
         }
     }
 
