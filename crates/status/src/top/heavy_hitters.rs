@@ -38,6 +38,7 @@ impl Metric {
 /// An amount of each [`Metric`].
 pub type Cost = [u64; 3];
 
+#[inline]
 fn sum(one: Cost, other: Cost) -> Cost {
     from_fn(|at| one[at].saturating_add(other[at]))
 }
@@ -57,6 +58,8 @@ pub struct HeavyHitters {
 }
 
 impl HeavyHitters {
+    // This crate is not optimized in a release build, so commands need their own copy.
+    #[inline]
     pub fn add(&mut self, name: &[u8], cost: Cost) {
         if let Some(counter) = self.names.get_mut(name) {
             counter.seen = sum(counter.seen, cost);
@@ -69,6 +72,7 @@ impl HeavyHitters {
     }
 
     /// Keeps only the names that may be among the first `count` in some metric.
+    #[inline]
     pub fn shrink(&mut self, count: usize) {
         if self.names.len() <= count {
             return;
