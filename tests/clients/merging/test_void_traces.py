@@ -3,9 +3,10 @@
 import pytest
 import redis
 from clusters import node, until
+from harness.clients.raw_client import Client
 from harness.clusters.leaderless import linked_nodes, primary_of
 from harness.clusters.proxies import proxy
-from harness.clusters.void import HOLD
+from harness.clusters.void import HOLD, run_void
 from harness.features.change_feeds import Feed, await_feed, create
 
 __all__ = ["node", "proxy"]
@@ -136,3 +137,16 @@ def test_a_void_script_leaves_no_trace(node, proxy, request, n):
         old.start()
         await_feed(old)
         assert replay(old, cursor) == expected
+
+
+def test_an_edit_without_a_majority_does_not_build_on_a_void_document(node, request):
+    nodes, links = linked_nodes(node, request, quorum=2, n="all", ack_timeout=2_000)
+    script = "redis.call('DOC.APPEND', KEYS[1], 'void') redis.call('JSON.SET', KEYS[1] .. 'json', '$', '{}')"
+    with run_void(nodes, links, "{t}", script) as old, Client(old, "CONSISTENCY R 1 W 1") as alone:
+        assert alone("JSON.SET {t}json $.field 1").startswith("-NOQUORUM a majority has yet to confirm")
+        assert "NOQUORUM a majority has yet to confirm" in alone("MULTI", "DOC.APPEND {t} lost", "EXEC")
+        assert "yet to confirm" in alone("EVAL \"redis.call('DOC.APPEND', KEYS[1], 'lost')\" 1 {t}")
+        assert not alone("DOC.APPEND {t}other kept").startswith("-")
+    with Client(old, "CONSISTENCY R 1 W 1") as alone:
+        until(lambda: not alone("DOC.APPEND {t} kept").startswith("-"), "the correction")
+    until(lambda: all(it.ask("DOC.GET", "{t}") == b"kept" for it in nodes), "the edit on every node")

@@ -13,6 +13,7 @@ use super::executor::{Admission, Locks, Progress, Scope};
 use super::waits::begin_to_wait;
 use super::{Flow, NodeCall, Prepared, Ran, Worker};
 use crate::invoke::Invocation;
+use crate::session::transaction::QueuedCall;
 use crate::session::{Restrictions, Session};
 use crate::table::{Entry, Locking, Run, TABLE};
 use crate::waiters::Request;
@@ -247,6 +248,8 @@ impl Worker {
         let (node, now_ms, start) = (&*self.node, self.now_ms(), out.position());
         let (scope, events) = (Scope { session, out }, || entry.spec.events(args));
         let result = self.executor.transact(permit, key.as_ref(), scope, events, |txn, scope| {
+            let call = QueuedCall { entry, db: scope.session.db, args };
+            super::route::check_edit(node, scope.session, &call)?;
             match invocation.run(txn, Reply::new(scope.out, scope.session.protocol)) {
                 Ok(None) => Ok(Progress::Replied),
                 Ok(Some(wait)) => {

@@ -248,6 +248,7 @@ impl Worker {
                 Err(RECORD_TOO_LONG)
             }
             Run::Data(..) if session.db == call.db => {
+                super::route::check_edit(&self.node, session, call)?;
                 let invocation = Invocation {
                     is_in_script: self.stats.is_in_script(),
                     ..Invocation::new(entry, args, call.db, &self.replica.settings)

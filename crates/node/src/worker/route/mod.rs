@@ -48,7 +48,7 @@ pub(crate) use barrier_wait::BarrierWait;
 pub use follower_read::ReadRoute;
 pub(super) use kind::{Kind, is_about_connection, needs_leader};
 pub use merging::ZoneStep;
-pub(super) use merging::{partitions_of, withdraw_if_deposed};
+pub(super) use merging::{check_edit, partitions_of, withdraw_if_deposed};
 
 pub(super) use migration::restores_for_migration;
 pub use peer::NOT_DONE;

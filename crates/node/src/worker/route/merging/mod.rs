@@ -9,6 +9,7 @@ mod clearance;
 mod conditional;
 mod coordinator;
 mod correcting;
+mod in_doubt;
 mod plain;
 mod primary;
 mod quorum;
@@ -29,6 +30,7 @@ use crate::table::Entry;
 use crate::worker::{Flow, Worker};
 pub(in crate::worker) use clearance::Clearance;
 pub(super) use conditional::{Need, Ordered, may_claim_token};
+pub(in crate::worker) use in_doubt::check_edit;
 pub(in crate::worker) use primary::withdraw_if_deposed;
 pub(super) use quorum::QuorumWait;
 pub(in crate::worker) use replicas::partitions_of;
@@ -97,7 +99,8 @@ impl Worker {
         self.apply(session, entry, route, out)
     }
 
-    /// Gives the writes of a conditional command their term, and reserves its ONCE ids.
+    /// Gives the writes of a conditional command their term, and reserves its ONCE ids. An edit
+    /// without a majority may have to wait for a record [`in_doubt`].
     pub(in crate::worker) fn prepare_on_primary(
         &mut self,
         session: &mut Session,
@@ -108,11 +111,16 @@ impl Worker {
         if self.is_in_exec() {
             return None;
         }
+        let call = QueuedCall { entry, db: session.db, args };
+        let lacks_majority = session.lacks_majority(&self.node, entry);
+        if lacks_majority && let Some(route) = self.router().await_confirmation(session, &call) {
+            return self.apply(session, entry, route, out);
+        }
         let term = session.term();
         self.executor.set_order(WriteOrder {
             terms: term.map(|_| self.routing.clearance.won_terms(&self.replica)),
             led: term.map_or(Shards::NONE, |term| term.shards),
-            lacks_majority: session.lacks_majority(&self.node, entry),
+            lacks_majority,
             is_ordered: match term {
                 Some(_) if !session.has_majority_home() => {
                     !self.executor.lacks_level(FeatureLevel::CURRENT)
@@ -120,7 +128,7 @@ impl Worker {
                 _ => session.is_ordered_by_home(),
             },
         });
-        match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
+        match self.reserve_ids(session, term?, call) {
             Ok(true) => {
                 if let Some(freshness) = &mut session.freshness
                     && freshness.term_check == TermCheck::Record
