@@ -21,8 +21,8 @@ const LARGEST_KEYS: usize = 10;
 /// The most bytes that are kept of a sampled key after the prefix, and of a large key.
 const SAMPLED_NAME_BYTES_MAX: usize = 128;
 const LARGE_NAME_BYTES_MAX: usize = 8 << 10;
-/// The work of one step, which takes a few tenths of a millisecond. A short key counts as 1.
-const STEP_WORK: usize = 8_192;
+/// The work of one step, during which the worker's other clients wait. A short key counts as 1.
+const STEP_WORK: usize = 2_048;
 const KEY_BYTES_PER_WORK: usize = 64;
 const WORK_TO_KEEP: usize = 8;
 
