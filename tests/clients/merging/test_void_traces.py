@@ -144,8 +144,8 @@ def test_an_edit_without_a_majority_does_not_build_on_a_void_document(node, requ
     script = "redis.call('DOC.APPEND', KEYS[1], 'void') redis.call('JSON.SET', KEYS[1] .. 'json', '$', '{}')"
     with run_void(nodes, links, "{t}", script) as old, Client(old, "CONSISTENCY R 1 W 1") as alone:
         assert alone("JSON.SET {t}json $.field 1").startswith("-NOQUORUM a majority has yet to confirm")
-        assert "NOQUORUM a majority has yet to confirm" in alone("MULTI", "DOC.APPEND {t} lost", "EXEC")
         assert "yet to confirm" in alone("EVAL \"redis.call('DOC.APPEND', KEYS[1], 'lost')\" 1 {t}")
+        assert alone("MULTI", "SET {t}first 1", "DOC.APPEND {t} lost", "EXEC", "EXISTS {t}first").endswith("|:0")
         assert not alone("DOC.APPEND {t}other kept").startswith("-")
     with Client(old, "CONSISTENCY R 1 W 1") as alone:
         until(lambda: not alone("DOC.APPEND {t} kept").startswith("-"), "the correction")

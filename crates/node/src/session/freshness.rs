@@ -39,6 +39,8 @@ pub struct Freshness {
     pub awaited: Lsn,
     /// When the pending read began to wait, in Unix milliseconds.
     pub waits_since_ms: Option<u64>,
+    /// When an edit began to wait for a write in doubt, and when it was last tried.
+    pub(crate) doubt_wait_ms: Option<(u64, u64)>,
     /// The node that has this connection's forwarded commands and watched keys.
     pub(crate) at: Option<NodeId>,
     /// Those commands are a proxy's reads on a follower, which have a stream of their own.

@@ -249,7 +249,7 @@ impl Worker {
         let (scope, events) = (Scope { session, out }, || entry.spec.events(args));
         let result = self.executor.transact(permit, key.as_ref(), scope, events, |txn, scope| {
             let call = QueuedCall { entry, db: scope.session.db, args };
-            super::route::check_edit(node, scope.session, &call)?;
+            super::route::check_edit(node, scope.session, &call, false)?;
             match invocation.run(txn, Reply::new(scope.out, scope.session.protocol)) {
                 Ok(None) => Ok(Progress::Replied),
                 Ok(Some(wait)) => {

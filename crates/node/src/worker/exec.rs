@@ -17,6 +17,7 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 use super::dispatch::Command;
 use super::errors::unknown_command;
 use super::executor::{Denial, Intent, Locks, Memory, Progress, Scope, Writes};
+use super::route::check_edit;
 use super::{Flow, Permit, Worker};
 use crate::invoke::{Invocation, takes_memory};
 use crate::session::Session;
@@ -167,8 +168,9 @@ impl Worker {
     ) -> Flow {
         let mut flow = Flow::Continue;
         let (reply_start, mut too_long) = (out.position(), None);
-        if let Err(excess) = check_requests(queue, txn) {
-            self.refuse(session, &aborted(excess.into()).text(), out);
+        let edits = queue.calls().try_for_each(|it| check_edit(&self.node, session, &it, false));
+        if let Err(error) = edits.and_then(|()| Ok(check_requests(queue, txn)?)) {
+            self.refuse(session, &aborted(error).text(), out);
             return flow;
         }
         Reply::new(out, session.protocol).array(queue.len());
@@ -248,9 +250,10 @@ impl Worker {
                 Err(RECORD_TOO_LONG)
             }
             Run::Data(..) if session.db == call.db => {
-                super::route::check_edit(&self.node, session, call)?;
+                let is_in_script = self.stats.is_in_script();
+                check_edit(&self.node, session, call, is_in_script)?;
                 let invocation = Invocation {
-                    is_in_script: self.stats.is_in_script(),
+                    is_in_script,
                     ..Invocation::new(entry, args, call.db, &self.replica.settings)
                 };
                 let reply = Reply::new(out, session.protocol);

@@ -58,6 +58,16 @@ impl Keyspace {
         self.crdt().map(|crdt| &crdt.provisional)
     }
 
+    /// Whether a key has a write that is neither confirmed nor undone. The answer holds only while
+    /// its stripe is locked.
+    #[must_use]
+    pub fn has_provisional_write(&self, db: u8, key: &[u8]) -> bool {
+        let Some(crdt) = self.crdt() else { return false };
+        let stripe = self.key(key).stripe();
+        crdt.provisional.is_listed(stripe as u16)
+            && crdt.provisional.has_key(crdt.partition_of(stripe), (self.table_of(db), key))
+    }
+
     /// The partitions whose records this replica merges.
     #[must_use]
     pub fn merged_partitions(&self) -> Shards {
