@@ -270,7 +270,9 @@ impl Worker {
                 out.truncate_to(start);
                 return self.continue_call(session, admitted, &interruption, hash, out);
             }
-            Err(error) => self.fail(entry, session, &error, start, out),
+            Err(error) => {
+                self.fail(entry, session, &self.error_of(session, entry, error), start, out)
+            }
         };
         self.stats.on_ran(entry, session, args, self.stats.last_lap());
         flow

@@ -261,7 +261,7 @@ impl Worker {
                 if let Some(reads) = session.read_tracker() {
                     reads.on_command(&self.node, entry, args);
                 }
-                result.map(|()| Flow::Continue)
+                result.map(|()| Flow::Continue).map_err(|it| self.error_of(session, entry, it))
             }
             Run::Data(..) => Err(SELECT_DENIED),
             Run::Node(_) if entry.runs_script() || entry.spec.flags.has(Flags::WRAPS) => {

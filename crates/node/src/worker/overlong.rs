@@ -8,10 +8,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::CommandError;
+use trefoil_commands::{CommandError, Flags};
+use trefoil_store::txn::OverBudget;
 
 use super::Worker;
 use crate::session::Session;
+use crate::table::Entry;
 use crate::worker::Flow;
 
 /// The memory limit of the process cuts off no reply of up to this size.
@@ -46,6 +48,24 @@ impl Worker {
     #[inline]
     pub(super) fn within_headroom(&self, len_max: u64) -> u64 {
         len_max.min((self.replica.keyspace.headroom() / 2).max(REPLY_BYTES_ALWAYS))
+    }
+
+    /// The error of a data command. A read whose reply has reached a limit that memory had lowered
+    /// gets OOM, like one that is refused earlier: the two limits are sampled at different times.
+    #[cold]
+    pub(super) fn error_of(
+        &self,
+        session: &Session,
+        entry: &Entry,
+        error: CommandError,
+    ) -> CommandError {
+        let lacks_memory = error == CommandError::ReplyTooLong
+            && !entry.spec.flags.has(Flags::WRITE)
+            && self.reply_len_withheld(session) > 0;
+        match lacks_memory {
+            true => OverBudget::Process(self.replica.keyspace.headroom()).into(),
+            false => error,
+        }
     }
 
     /// What the connection does after a command that has failed.
