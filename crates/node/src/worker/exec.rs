@@ -159,6 +159,17 @@ impl Worker {
         self.executor.lock(admission, if queue.needs_gate() { Locks::Gate } else { locks })
     }
 
+    /// The checks that need the locks, and discard the transaction before any of it has run.
+    fn check_queue(
+        &self,
+        session: &Session,
+        queue: &Queue,
+        txn: &Txn<'_>,
+    ) -> Result<(), CommandError> {
+        queue.calls().try_for_each(|it| check_edit(&self.node, session, &it, false))?;
+        Ok(check_requests(queue, txn)?)
+    }
+
     fn run_queued(
         &mut self,
         session: &mut Session,
@@ -168,8 +179,7 @@ impl Worker {
     ) -> Flow {
         let mut flow = Flow::Continue;
         let (reply_start, mut too_long) = (out.position(), None);
-        let edits = queue.calls().try_for_each(|it| check_edit(&self.node, session, &it, false));
-        if let Err(error) = edits.and_then(|()| Ok(check_requests(queue, txn)?)) {
+        if let Err(error) = self.check_queue(session, queue, txn) {
             self.refuse(session, &aborted(error).text(), out);
             return flow;
         }
