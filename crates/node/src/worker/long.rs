@@ -161,7 +161,9 @@ impl Worker {
                     _ => self.try_long(session, admitted, effort, out),
                 };
             }
-            Err(error) => self.fail(entry, session, &error, start, out),
+            Err(error) => {
+                self.fail(entry, session, &self.error_of(session, entry, error), start, out)
+            }
         };
         self.executor.depend_on(depends_on);
         self.stats.note_ran(entry, session, args, took_ns);
