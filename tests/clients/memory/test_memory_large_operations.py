@@ -297,7 +297,8 @@ def test_no_command_takes_a_node_past_its_limit(limited, mode):  # noqa: F811
 
 
 def test_popped_elements_are_delivered_at_the_limit(limited):  # noqa: F811
-    server = limited(1_024, threads=1, maxmemory="500mb", maxmemory_clients="100mb")
+    # A scrub of the large record would take more than the 20 MB that are left below.
+    server = limited(1_024, threads=1, maxmemory="500mb", maxmemory_clients="100mb", scrub_interval=0)
     client = server.one(socket_timeout=DEADLINE_SECONDS)
     large, small = b"l" * 20 * MB, b"s" * (MB // 4)
     client.rpush("large", large)
