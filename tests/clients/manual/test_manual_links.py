@@ -42,9 +42,11 @@ def test_pages_named_in_code_messages_and_charts_exist():
     assert [(page, name) for page, name in named if name and name not in anchors(ROOT / page)] == []
 
 
-@pytest.mark.parametrize("folder", ["docs/adr", "docs/formats"])
-def test_the_index_lists_every_page(folder):
-    index = ROOT / folder / "README.md"
+@pytest.mark.parametrize(
+    ("folder", "index"), [("docs/adr", "docs/SUMMARY.md"), ("docs/formats", "docs/formats/README.md")]
+)
+def test_the_index_lists_every_page(folder, index):
+    index = ROOT / index
     listed = {target for target, _ in links(index)} | {index}
     assert set((ROOT / folder).glob("*.md")) - listed == set()
 
