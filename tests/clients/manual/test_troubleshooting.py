@@ -54,7 +54,7 @@ def error_codes():
     # The others are formatted into their messages.
     constants = re.findall(r'const \w+: &str = "([A-Z]{3,})";', code)
     chosen = [word for it in re.findall(r"let code = (.*?);", code, re.DOTALL) for word in re.findall('"([A-Z]+)"', it)]
-    commands = re.findall(r"^\| `([A-Z]+)", (ROOT / "docs/COMMANDS.md").read_text(), re.MULTILINE)
+    commands = re.findall(r"^\* `([A-Z]+)", (ROOT / "docs/COMMANDS.md").read_text(), re.MULTILINE)
     return {*leading, *constants, *chosen} - (set(commands) - {"READONLY"})
 
 
