@@ -15,7 +15,7 @@ Most deployments need only the [essential settings](#essential-settings). Each p
 | Configuration file (`--config FILE`) | `maxmemory 2gb` |
 | [Environment](deployment.md#environment-variables), which overrides the file | `TREFOIL_MAXMEMORY=2gb` |
 | Command line, which overrides both | `trefoil server --maxmemory 2gb` |
-| A running node, if the Runtime column says yes | `CONFIG SET maxmemory 2gb` |
+| A running node, unless the parameter is marked *start-up only* | `CONFIG SET maxmemory 2gb` |
 
 The file uses Redis's syntax: one `name value` per line, `#` for comments and `\"\"` for an empty value.
 A line of the form `name = value` uses [PostgreSQL's syntax](replication-for-postgresql-users.md#settings) instead.
@@ -23,6 +23,8 @@ Sizes are in bytes and accept the suffixes `k`, `m`, `g`, `t` (powers of 1000) a
 
 `CONFIG SET` changes one node, and `CONFIG REWRITE` saves its settings to the file; `trefoil config set` changes all nodes.
 Policies such as `acks` and `fsync` belong to the whole cluster: change them with `KEYSPACE ALTER` or `trefoil keyspace alter`.
+
+The tables give the accepted values in parentheses. Without them, a parameter takes values like its default: `yes` or `no`, an integer of 0 or more, or text.
 ";
 
 const IGNORED: &str = "
@@ -30,8 +32,8 @@ const IGNORED: &str = "
 
 These are accepted and returned by `CONFIG GET`, so that existing configuration files and tools work.
 
-| Parameter | Default | Reason |
-|---|---|---|
+| Parameters (default) | Reason |
+|---|---|
 ";
 
 const FIXED: &str = "
@@ -39,8 +41,8 @@ const FIXED: &str = "
 
 `CONFIG SET` refuses any other value. At start-up, another value is [ignored or refused](redis-configuration.md), depending on the parameter.
 
-| Parameter | Value | Reason |
-|---|---|---|
+| Parameters (value) | Reason |
+|---|---|
 ";
 
 /// The parameters that most deployments set. They are listed first, and not in their sections.
@@ -112,32 +114,54 @@ pub(crate) fn markdown() -> String {
     let mut text = String::from(INTRODUCTION);
     for (title, parameters) in sections() {
         text.push_str(&format!(
-            "\n## {title}\n\n| Parameter | Default | Values | Runtime | Description |\n\
-             |---|---|---|---|---|\n"
+            "\n## {title}\n\n| Parameter | Default (values) | Description |\n|---|---|---|\n"
         ));
-        text.extend(parameters.into_iter().map(full_row));
-    }
-    let (mut ignored, mut fixed) = (String::from(IGNORED), String::from(FIXED));
-    for parameter in trefoil_config::all() {
-        match parameter.place {
-            Place::Remembered => ignored.push_str(&row(parameter, &[parameter.doc])),
-            Place::Fixed(reason) => fixed.push_str(&row(parameter, &[reason])),
-            _ => {}
+        for alike in parameters.chunk_by(|one, next| one.doc == next.doc) {
+            text.push_str(&row(alike[0], alike[0].doc));
+            let reference = format!("Like `{}`.", alike[0].name);
+            text.extend(alike[1..].iter().map(|it| row(it, &reference)));
         }
     }
-    text + &ignored + &fixed
+    let ignored = rows_by_reason(|it| matches!(it.place, Place::Remembered).then_some(it.doc));
+    let fixed = rows_by_reason(|it| match it.place {
+        Place::Fixed(reason) => Some(reason),
+        _ => None,
+    });
+    text + IGNORED + &ignored + FIXED + &fixed
 }
 
-fn full_row(parameter: &Parameter) -> String {
-    let runtime = if parameter.change == Change::AtRuntime { "yes" } else { "no" };
-    row(parameter, &[&values(parameter.shape), runtime, parameter.doc])
+fn row(parameter: &Parameter, description: &str) -> String {
+    let is_like_default = match parameter.shape {
+        Shape::Switch(_, on) => on == "yes",
+        Shape::Integer(0, max) => max >= i64::from(i32::MAX),
+        Shape::Text | Shape::Checked(_) => parameter.default.parse::<i64>().is_err(),
+        _ => false,
+    };
+    let mut cell = format!("`{}`", default(parameter));
+    if !is_like_default {
+        cell.push_str(&format!(" ({})", values(parameter.shape)));
+    }
+    let mark = if parameter.change == Change::AtRuntime { "" } else { " *Start-up only.*" };
+    let description = description.replace('|', "\\|");
+    format!("| {} | {cell} | {description}{mark} |\n", names(parameter, ", "))
 }
 
-/// A table row: the parameter's names, its default, then `cells`.
-fn row(parameter: &Parameter, cells: &[&str]) -> String {
-    let names: Vec<String> = parameter.names().map(|name| format!("`{name}`")).collect();
-    let cells: Vec<String> = cells.iter().map(|cell| cell.replace('|', "\\|")).collect();
-    format!("| {} | `{}` | {} |\n", names.join(", "), default(parameter), cells.join(" | "))
+/// A row for each reason that `reason_of` gives, with its parameters and their defaults.
+fn rows_by_reason(reason_of: fn(&Parameter) -> Option<&'static str>) -> String {
+    let mut rows: Vec<(&str, String)> = Vec::new();
+    for parameter in trefoil_config::all() {
+        let Some(reason) = reason_of(parameter) else { continue };
+        let entry = format!("{} ({})", names(parameter, " or "), default(parameter));
+        match rows.iter_mut().find(|row| row.0 == reason) {
+            Some((_, entries)) => entries.push_str(&format!(", {entry}")),
+            None => rows.push((reason, entry)),
+        }
+    }
+    rows.iter().map(|(reason, entries)| format!("| {entries} | {reason} |\n")).collect()
+}
+
+fn names(parameter: &Parameter, separator: &str) -> String {
+    parameter.names().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(separator)
 }
 
 fn default(parameter: &Parameter) -> &'static str {

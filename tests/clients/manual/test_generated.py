@@ -31,7 +31,7 @@ def test_the_command_line_reference_has_every_command_and_no_parameters(tmp_path
     page = generate("cli-reference")
     headings = {name.replace(" ", "-") for name in re.findall(r"^#+ `(.*)`$", page, re.MULTILINE)}
     assert headings == {path.stem for path in tmp_path.iterdir()} - {"trefoil"}
-    assert page.count("| `--tls-key-file") == 1
+    assert page.count("* `--tls-key-file") == 1
     assert "--tcp-backlog" not in page
 
 

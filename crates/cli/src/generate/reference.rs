@@ -1,6 +1,7 @@
 //! Renders the command line definition as docs/cli.md.
 //!
-//! The server's parameters are in docs/configuration.md, and the connection options appear once.
+//! The server's parameters are in docs/configuration.md. The connection options appear once, and
+//! so do the options that a command's subcommands share.
 
 use clap::{Arg, Args as _, Command};
 
@@ -13,6 +14,7 @@ const INTRODUCTION: &str = "\
 
 The `trefoil` program is both the server and all of its tools. `trefoil --version` prints its version, and `--help` after any command prints the text on this page.
 Without a command, it starts one node on 127.0.0.1:6379 that keeps its data in `./trefoil-data`. `trefoil redis.conf` and `trefoil --port 7000` are short for `trefoil server` with those arguments.
+A command with required arguments has a usage line that shows them.
 
 ## Commands
 ";
@@ -59,58 +61,107 @@ trefoil status -u rediss://:secret@db-1:6380
 Write `-h HOST:PORT` where the address could mean something else: with `failover`, `cluster add-shard` and commands that take arguments. `-h` as the last word prints the help.
 ";
 
-const PARAMETERS: &str =
-    "\nThe [configuration reference](configuration.md) describes each `--NAME VALUE` parameter.\n";
-
 /// The contents of docs/cli.md.
 pub(super) fn markdown(trefoil: Command) -> String {
     let mut trefoil = trefoil.disable_help_subcommand(true);
     trefoil.build();
     let mut connection = Target::augment_args(Command::new("connection"));
     connection.build();
-    let shared = visible_arguments(&connection);
+    let connection = visible_arguments(&connection);
 
-    let mut text = format!("{INTRODUCTION}{}{SHARED}", subcommand_table(&trefoil));
-    text.push_str(&argument_table(&shared));
+    let mut text = format!("{INTRODUCTION}{}{SHARED}\n", command_table(&trefoil));
+    text.extend(connection.iter().map(|it| item(it)));
     for command in trefoil.get_subcommands() {
-        write_tree(command, "##", &shared, &mut text);
+        let shared = shared_options(command, &connection);
+        let name = command.get_name();
+        text.push_str(&section(command, "##", &connection, (name, &[])));
+        if !shared.is_empty() {
+            text.push_str(&format!("\n### Shared `{name}` options\n"));
+            text.push_str(&argument_lists(&shared, ""));
+        }
+        for subcommand in command.get_subcommands() {
+            assert!(!subcommand.has_subcommands(), "the page shows two levels of commands");
+            text.push_str(&section(subcommand, "###", &connection, (name, &shared)));
+        }
     }
     text
 }
 
-/// Appends the sections of `command` and its subcommands. `shared` are the connection options.
-fn write_tree(command: &Command, heading: &str, shared: &[&Arg], text: &mut String) {
-    text.push_str(&format!("\n{heading} `{}`\n", full_name(command)));
+/// The options that several subcommands of `command` describe alike. One whose description is
+/// hardly longer than a link stays in each of them.
+fn shared_options<'a>(command: &'a Command, connection: &[&Arg]) -> Vec<&'a Arg> {
+    let (mut seen, mut shared) = (Vec::new(), Vec::new());
+    for option in command.get_subcommands().flat_map(visible_arguments) {
+        if option.is_positional() || is_among(connection, option) || item(option).len() < 50 {
+            continue;
+        }
+        if is_among(&seen, option) && !is_among(&shared, option) {
+            shared.push(option);
+        }
+        seen.push(option);
+    }
+    shared
+}
+
+fn is_among(arguments: &[&Arg], argument: &Arg) -> bool {
+    arguments.iter().any(|it| {
+        it.get_id() == argument.get_id()
+            && it.get_help_heading() == argument.get_help_heading()
+            && it.get_help() == argument.get_help()
+            && it.get_default_values() == argument.get_default_values()
+    })
+}
+
+/// The section of one command. It links to the options in `connection`, and to those that it
+/// shares with the other subcommands of `parent`.
+fn section(
+    command: &Command,
+    heading: &str,
+    connection: &[&Arg],
+    (parent, shared): (&str, &[&Arg]),
+) -> String {
+    let mut text = format!("\n{heading} `{}`\n", full_name(command));
     if let Some(about) = command.get_long_about().or(command.get_about()) {
         text.push_str(&paragraphs(&sentence(&about.to_string())));
     }
     let usage = command.clone().render_usage().to_string();
     let forms: Vec<&str> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
-    text.push_str(&code_block(&forms));
+    let bare = usage.replace(full_name(command), "");
+    if bare.split_whitespace().any(|it| !["Usage:", "[OPTIONS]", "<COMMAND>"].contains(&it)) {
+        text.push_str(&code_block(&forms));
+    }
 
-    let is_shared = |argument: &&Arg| {
-        shared.iter().any(|it| {
-            it.get_id() == argument.get_id() && it.get_help_heading() == argument.get_help_heading()
-        })
-    };
-    let (connection, own): (Vec<&Arg>, Vec<&Arg>) =
-        visible_arguments(command).into_iter().partition(is_shared);
-    text.push_str(&argument_tables(&own));
-    if !connection.is_empty() {
-        text.push_str("\nIt takes the [connection options](#connection-options).\n");
+    let (mut own, mut names, mut connects) = (Vec::new(), Vec::new(), false);
+    for argument in visible_arguments(command) {
+        match argument.get_long() {
+            _ if is_among(connection, argument) => connects = true,
+            Some(long) if is_among(shared, argument) => names.push(format!("`--{long}`")),
+            _ => own.push(argument),
+        }
+    }
+    let mut links = String::new();
+    if !names.is_empty() {
+        links = format!("* [Shared options](#shared-{parent}-options): {}\n", names.join(", "));
+    }
+    if connects {
+        links.push_str("* [Connection options](#connection-options)\n");
     }
     if usage.contains("--NAME VALUE") {
-        text.push_str(PARAMETERS);
+        links.push_str("* [Parameters](configuration.md), as `--NAME VALUE`\n");
     }
+    text.push_str(&argument_lists(&own, &links));
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
         text.push_str(&paragraphs(&notes.to_string()));
     }
-    if command.has_subcommands() {
-        text.push_str(&subcommand_table(command));
+    let subcommands: Vec<String> = command.get_subcommands().map(link).collect();
+    if !subcommands.is_empty() {
+        text.push_str(&format!("\nSubcommands: {}.\n", subcommands.join(", ")));
     }
-    for subcommand in command.get_subcommands() {
-        write_tree(subcommand, &format!("{heading}#"), shared, text);
-    }
+    text
+}
+
+fn link(command: &Command) -> String {
+    format!("[`{}`](#{})", command.get_name(), full_name(command).replace(' ', "-"))
 }
 
 fn full_name(command: &Command) -> &str {
@@ -121,19 +172,17 @@ fn visible_arguments(command: &Command) -> Vec<&Arg> {
     command.get_arguments().filter(|it| !it.is_hide_set() && it.get_id() != "help").collect()
 }
 
-fn subcommand_table(command: &Command) -> String {
+fn command_table(trefoil: &Command) -> String {
     let mut text = String::from("\n| Command | Purpose |\n|---|---|\n");
-    for subcommand in command.get_subcommands() {
-        let name = full_name(subcommand);
-        let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
-        let link = format!("[`{name}`](#{})", name.replace(' ', "-"));
-        text.push_str(&row(&[&link, &prose(&sentence(&about))]));
+    for command in trefoil.get_subcommands() {
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        text.push_str(&row(&[&link(command), &prose(&sentence(&about))]));
     }
     text
 }
 
-/// One table for the arguments without a help heading, then one for each heading.
-fn argument_tables(arguments: &[&Arg]) -> String {
+/// One list of the arguments without a help heading and of `links`, then one for each heading.
+fn argument_lists(arguments: &[&Arg], links: &str) -> String {
     let mut headings = vec![None];
     for heading in arguments.iter().map(|it| it.get_help_heading()) {
         if !headings.contains(&heading) {
@@ -142,24 +191,18 @@ fn argument_tables(arguments: &[&Arg]) -> String {
     }
     let mut text = String::new();
     for heading in headings {
-        let group: Vec<&Arg> =
-            arguments.iter().copied().filter(|it| it.get_help_heading() == heading).collect();
-        if let Some(heading) = heading {
-            text.push_str(&format!("\n{}:\n", prose(heading)));
-        }
-        if !group.is_empty() {
-            text.push_str(&argument_table(&group));
+        let group = arguments.iter().filter(|it| it.get_help_heading() == heading);
+        let items: String = group.map(|it| item(it)).collect();
+        match heading {
+            Some(heading) => text.push_str(&format!("\n{}:\n\n{items}", prose(heading))),
+            None if items.is_empty() && links.is_empty() => {}
+            None => text.push_str(&format!("\n{items}{links}")),
         }
     }
     text
 }
 
-fn argument_table(arguments: &[&Arg]) -> String {
-    let rows: String = arguments.iter().map(|argument| argument_row(argument)).collect();
-    format!("\n| Argument | Default | Description |\n|---|---|---|\n{rows}")
-}
-
-fn argument_row(argument: &Arg) -> String {
+fn item(argument: &Arg) -> String {
     let short = argument.get_short().map(|letter| format!("`-{letter}`, ")).unwrap_or_default();
     let help = argument.get_long_help().or(argument.get_help()).map(ToString::to_string);
     let (help, described_default) = split_default(&help.unwrap_or_default());
@@ -175,11 +218,12 @@ fn argument_row(argument: &Arg) -> String {
         }
         if let Some(value) = argument.get_default_values().first() {
             default = format!("`{}`", value.to_string_lossy());
-        } else if argument.is_required_set() {
-            default = "required".into();
         }
     }
-    row(&[&format!("{short}`{argument}`"), &default, &description])
+    if !default.is_empty() {
+        description.push_str(&format!(" Default: {default}."));
+    }
+    format!("* {short}`{argument}`: {}\n", description.replace("\n\n", " ").replace('\n', " "))
 }
 
 /// Separates a help text from the `[default: ...]` note with which it describes a computed default.
@@ -259,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_described_default_gets_its_own_column() {
+    fn a_described_default_is_separated_from_the_help() {
         let (help, default) = split_default("The node. [default: the best]\n\nMore.");
         assert_eq!((help.as_str(), default.as_str()), ("The node.\n\nMore.", "the best"));
     }
