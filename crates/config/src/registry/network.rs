@@ -146,7 +146,7 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         Place::Word(|s| &s.network.publish_across_regions),
         "auto",
         "In multi-leader mode, also sends the messages that are published in this region to \
-         subscribers in the other regions. `auto` does, except during an upgrade from 0.5.0.",
+         subscribers in the other regions. `auto` does, once the feature level allows it.",
     ),
 ];
 
