@@ -136,11 +136,8 @@ def from_git():
 
 
 @pytest.mark.parametrize("installed", [*PACKAGES, "from_git"])
-def test_the_failover_example_runs(installed, request, tmp_path):
-    readme = (ROOT / "README.md").read_text()
-    (section,) = re.findall(r"^## See a failover\n(.*?)^## ", readme, flags=re.MULTILINE | re.DOTALL)
-    (tmp_path / "section.md").write_text(section)
-    examples = parse(tmp_path / "section.md")
+def test_the_examples_of_the_readme_run(installed, request, tmp_path):
+    examples = parse(ROOT / "README.md")
     assert any(example.command.startswith("kill -9") for example in examples)
     with contextlib.closing(Terminal(tmp_path, request.getfixturevalue(installed))) as terminal:
         for example in examples:
