@@ -179,9 +179,19 @@ def test_the_sample_has_every_application_but_java_and_go():
         assert is_sampled == (application not in JAVA_AND_GO), application.name
 
 
+def joined(lines):
+    """Joins the rows or columns that differ only in their title, which is their first cell."""
+    titles = {}
+    for title, *cells in lines:
+        titles.setdefault(tuple(cells), []).append(title)
+    return [["<br>".join(names), *cells] for cells, names in titles.items()]
+
+
 def test_the_manual_shows_the_matrix():
-    rows = [["Topology", *(it.title for it in APPLICATIONS)], ["---"] * (len(APPLICATIONS) + 1)]
+    rows = [["Topology", *(it.title for it in APPLICATIONS)]]
     rows += [[topology.title, *(cell_of(it, topology).text() for it in APPLICATIONS)] for topology in TOPOLOGIES]
+    rows = joined(zip(*joined(zip(*rows, strict=True)), strict=True))
+    rows.insert(1, ["---"] * len(rows[0]))
     table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
     assert f"\n\n{table}\n" in MANUAL, f"docs/applications.md needs this table:\n{table}"
     assert all(f"\n| {verdict.value} | " in MANUAL for verdict in Verdict)

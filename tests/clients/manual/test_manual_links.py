@@ -97,12 +97,15 @@ def test_only_wrong_citations_are_reported(sample, markdown, missing):
 
 
 @pytest.mark.parametrize(
-    ("citation", "page"),
-    [(r"\b(P1?\d)\b", "docs/guarantees.md"), (r"\b[Rr]ules? (\d+)\b", "docs/safety-rules.md")],
+    ("citation", "page", "definition"),
+    [
+        (r"\b(P1?\d)\b", "docs/guarantees.md", r"^### (P\d+)\. "),
+        (r"\b[Rr]ules? (\d+)\b", "docs/safety-rules.md", r"^\| (\w+) \|"),
+    ],
     ids=["guarantees", "rules"],
 )
-def test_numbers_cited_in_the_code_are_defined(citation, page):
+def test_numbers_cited_in_the_code_are_defined(citation, page, definition):
     cited = {number for source in ROOT.glob("crates/**/*.rs") for number in re.findall(citation, source.read_text())}
-    defined = set(re.findall(r"^\| (\w+) \|", (ROOT / page).read_text(), flags=re.MULTILINE))
+    defined = set(re.findall(definition, (ROOT / page).read_text(), flags=re.MULTILINE))
     assert cited
     assert cited - defined == set()

@@ -42,8 +42,8 @@ def cause_severities():
 
 
 def rows():
-    """The table of docs/regions.md: commands, and what a last one says."""
-    text = (ROOT / "docs/regions.md").read_text()
+    """The examples of concurrent writes: commands, and what a last one says."""
+    text = "".join((ROOT / page).read_text() for page in ("docs/regions.md", "docs/merge-examples.md"))
     found = re.findall(r"^\| `(.+?)` \| `(.+?)` \| `(.+?)` \| `(.+?)` says `(.+?)` \|$", text, re.MULTILINE)
     assert len(found) > 10
     return found
