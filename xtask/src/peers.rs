@@ -30,6 +30,9 @@ pub use release::{conda_tool, python_tool};
 const KUBERNETES_DEBIAN_PACKAGES: &[(&str, &str)] =
     &[("buildah", "buildah"), ("iptables-restore", "iptables")];
 
+/// twemproxy, which only the benchmarks use.
+const BENCH_DEBIAN_PACKAGES: &[(&str, &str)] = &[("nutcracker", "nutcracker")];
+
 /// Programs from conda-forge.
 struct CondaPackages {
     /// The file in tests/ with their versions.
@@ -81,7 +84,7 @@ pub struct Options {
     /// Fail if the tools of any group of tests are still missing afterwards
     #[arg(long)]
     all: bool,
-    /// Also install what only benchmarks need (Valkey with jemalloc, valkey-benchmark and kevy)
+    /// Also install what only benchmarks need (Valkey with jemalloc and its tools, kevy, twemproxy)
     #[arg(long)]
     bench: bool,
     /// Also install what only the container and Kubernetes tests of release-check need
@@ -135,6 +138,7 @@ pub fn run(options: &Options) -> Result<()> {
     if options.bench {
         [SERVERS, VALKEY].iter().try_for_each(install_conda_packages)?;
         kevy::install()?;
+        require_debian_packages(BENCH_DEBIAN_PACKAGES)?;
     }
     report_missing(&groups, options.all)
 }
@@ -232,6 +236,17 @@ pub fn memcached() -> Result<PathBuf> {
     on_path("memcached")
 }
 
+/// twemproxy, a proxy for Redis servers.
+pub fn twemproxy() -> Result<PathBuf> {
+    system_program("nutcracker")
+        .context("twemproxy (nutcracker) is not installed: run `cargo xtask peers --bench`")
+}
+
+/// Looks on PATH and in /usr/sbin, which only root has on its PATH.
+fn system_program(program: &str) -> Option<PathBuf> {
+    find_program(program).or(Some(Path::new("/usr/sbin").join(program)).filter(|it| it.exists()))
+}
+
 fn on_path(program: &str) -> Result<PathBuf> {
     find_program(program)
         .with_context(|| format!("{program} is not installed: run `cargo xtask peers`"))
@@ -259,12 +274,9 @@ fn install_debian_groups(groups: &[Group]) {
 }
 
 fn require_debian_packages(packages: &[(&str, &str)]) -> Result<()> {
-    // Only root has /usr/sbin on its PATH.
-    let is_installed =
-        |program| find_program(program).is_some() || Path::new("/usr/sbin").join(program).exists();
     let mut missing: Vec<&str> = packages
         .iter()
-        .filter(|(program, _)| !is_installed(program))
+        .filter(|(program, _)| system_program(program).is_none())
         .map(|(_, package)| *package)
         .collect();
     missing.dedup();

@@ -183,6 +183,14 @@ pub(super) fn run(server: &Running, load: &Load) -> Result<Measured> {
     start(server, load)?.measured()
 }
 
+/// Runs a load's warm-up alone, and returns the load without it. The generator does not count the
+/// requests of a warm-up, so a counter that is read around a load must not include them either.
+pub(super) fn warm_up(server: &Running, load: &Load) -> Result<Load> {
+    let rest = Load { warmup_seconds: 0.0, ..*load };
+    run(server, &Load { seconds: load.warmup_seconds, ..rest })?;
+    Ok(rest)
+}
+
 /// Runs the requests in a closed loop. Keys are drawn uniformly, and the same seed yields the same
 /// keys.
 pub(super) fn work(server: &Running, work: &Work<'_>, seed: u64) -> Result<Measured> {

@@ -60,6 +60,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         println!("this run writes a draft, and leaves docs/BENCHMARKS.md unchanged");
     }
     install_signal_handlers()?;
+    process::raise_open_files_limit()?;
     let samples = folder.join(format!("samples-{}.json", record.setup.started.replace(':', "")));
     let outcome = measure(&plan, &mut record, &samples);
     report::print(&record);

@@ -117,7 +117,7 @@ fn rows_of(section: Section, records: &[Record]) -> Vec<&Row> {
 
 /// States when, where and on what a section was measured.
 fn origin(section: Section, record: &Record) -> String {
-    let Setup { started, machine, source, servers, .. } = &record.setup;
+    let Setup { started, machine, source, servers, scale, .. } = &record.setup;
     let date = started.split('T').next().unwrap_or_default();
     let versions: Vec<_> =
         servers.iter().map(|it| format!("{} {}", it.server, it.version)).collect();
@@ -126,7 +126,8 @@ fn origin(section: Section, record: &Record) -> String {
         count => format!("{count} rounds"),
     };
     format!(
-        "*{rounds} on {date}, on {machine}. Trefoil was {source}. Versions: {}.*",
+        "*{rounds} of {} s samples on {date}, on {machine}. Trefoil was {source}. Versions: {}.*",
+        scale.seconds,
         versions.join("; ")
     )
 }
@@ -173,6 +174,7 @@ fn value(name: &str, section: Option<Section>, records: &[Record]) -> Result<Str
         "tools" => distinct(setups().flat_map(|setup| setup.tools.clone())).join(", "),
         "workload-commands" => thousands(scale.workload_commands() as i64),
         "counted-commands" => thousands(scale.counted_commands() as i64),
+        "idle-connections" => thousands(scale.idle_connections() as i64),
         "half-rate" => thousands((scale.rate / 2).into()),
         "keys" => thousands(scale.keys as i64),
         "few-keys" => thousands(scale.few_keys as i64),

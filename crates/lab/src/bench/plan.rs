@@ -181,6 +181,11 @@ impl Scale {
         (self.few_keys / 25).max(400)
     }
 
+    /// The connections that stay idle during one application workload.
+    pub(super) fn idle_connections(&self) -> u64 {
+        self.few_keys / 10
+    }
+
     /// A pause after writes, in which a log that is synced every second reaches the disk.
     pub(super) fn settling_time(&self) -> Duration {
         Duration::from_secs_f64((self.seconds / 2.0).min(1.5))
@@ -227,6 +232,9 @@ impl Plan {
         }
         if sections.contains(&Section::Scale) && find_program("ss").is_none() {
             bail!("ss is not installed: `apt-get install -y iproute2`");
+        }
+        if sections.contains(&Section::Proxy) {
+            peers::twemproxy()?;
         }
         let mut binaries = BTreeMap::new();
         let is_needed =

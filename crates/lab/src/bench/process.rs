@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// `PF_KTHREAD` in a process's flags.
 const KERNEL_THREAD: u64 = 0x0020_0000;
@@ -119,11 +120,15 @@ pub(super) fn bytes_in(path: &str, field: &str) -> Result<f64> {
 }
 
 /// This process's limit on open files, which its children inherit.
-pub(super) fn open_files_max() -> Result<u64> {
-    let limits = std::fs::read_to_string("/proc/self/limits").context("/proc/self/limits")?;
-    let line = limits.lines().find(|line| line.starts_with("Max open files"));
-    let soft = line.and_then(|line| line.split_whitespace().nth(3)?.parse().ok());
-    soft.context("/proc/self/limits has no number of open files")
+pub(super) fn open_files_max() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Raises that limit to the hard limit. The usual 1,024 are too few for the idle connections.
+pub(super) fn raise_open_files_limit() -> Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .context("cannot raise the limit on open files")
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod failover;
 mod follower;
 mod hand_offs;
 mod modes;
+mod proxy;
 mod replication;
 mod scale;
 mod serving;
@@ -40,6 +41,8 @@ pub(super) enum Section {
     Throughput,
     /// CPU of sessions, queues and other application workloads, in each mode
     Applications,
+    /// CPU and latency of INCR inside and outside its home, beside SET, in each mode
+    Ordered,
     /// Instructions per command in each mode, counted by Valgrind
     Instructions,
     /// CPU of GET, SINTER, ZUNIONSTORE, RENAME and others on large values, in each mode
@@ -62,6 +65,8 @@ pub(super) enum Section {
     Cache,
     /// Each replication mode, as a share of a lone node
     Replication,
+    /// CPU of a leader, its followers and a proxy, against Valkey with twemproxy
+    Proxy,
     /// Sleeps of a node's threads per unpipelined SET and when idle, and the latency of that SET
     HandOffs,
     /// CPU and peer traffic of the busiest node per SET, in clusters of 3 to 24 nodes
@@ -95,6 +100,7 @@ impl Section {
         Some(match self {
             Section::Throughput => "CPU and throughput",
             Section::Applications => "Application workloads",
+            Section::Ordered => "Ordered commands",
             Section::Instructions => "Instructions per command",
             Section::Commands => "Commands on large values",
             Section::Latency => "Tail latency",
@@ -106,6 +112,7 @@ impl Section {
             Section::Growth => "Growth",
             Section::Cache => "Without persistence",
             Section::Replication => "Replication modes",
+            Section::Proxy => "Through a proxy",
             Section::HandOffs => "Hand-offs between threads",
             Section::Scale => "Cluster size",
             Section::Failover => "Failover",
@@ -122,6 +129,7 @@ impl Section {
         match self {
             Section::Throughput => serving::throughput(round),
             Section::Applications => modes::applications(round),
+            Section::Ordered => modes::ordered(round),
             Section::Instructions => modes::instructions(round),
             Section::Commands => modes::commands(round),
             Section::Latency => serving::latency(round),
@@ -131,6 +139,7 @@ impl Section {
             Section::Growth => disk::growth(round),
             Section::Cache => cache::measure(round),
             Section::Replication => replication::measure(round),
+            Section::Proxy => proxy::measure(round),
             Section::HandOffs => hand_offs::measure(round),
             Section::Scale => scale::measure(round),
             Section::Failover => failover::measure(round),

@@ -1,18 +1,19 @@
 //! The servers under comparison: how each is started, awaited and stopped.
 //!
-//! A baseline may be as old as release 0.2.0, so its sections use only flags of that release.
+//! A baseline may be the previous release, so its sections use only flags of that release.
 
 use std::fmt;
 use std::fs;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::net::{Ipv4Addr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
+use xtask::peers;
 use xtask::terminal::warn;
 
 use super::connection::Connection;
@@ -29,6 +30,9 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 const KEVY_FILE: &str = "kevy.toml";
 const KEVY_SETTINGS: &str =
     "[persistence]\naof = true\nappendfsync = \"everysec\"\nauto_aof_rewrite_percentage = 0\n";
+
+/// Room for the load and the control connections, beside the idle connections.
+const SPARE_CONNECTIONS: u64 = 200;
 
 /// In the order of the columns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -178,12 +182,41 @@ impl<'a> Launch<'a> {
         self.spawn()?.ready()
     }
 
+    /// Starts Trefoil's proxy, or twemproxy for any other server, and waits until it serves.
+    pub(super) fn start_proxy(&self, leader: &Running) -> Result<Running> {
+        let ports = free_ports(2)?;
+        let (port, leader) = (ports[0], format!("127.0.0.1:{}", leader.port));
+        if self.server.is_trefoil() {
+            let line = format!("proxy --port {port} --threads {} --cluster {leader}", self.threads);
+            return self
+                .spawn_program(&self.plan.binaries[&self.server], &split(&line), &ports)?
+                .ready();
+        }
+        let pool = format!(
+            "pool:\n  listen: 127.0.0.1:{port}\n  redis: true\n  servers:\n  - {leader}:1\n"
+        );
+        fs::create_dir_all(self.folder())?;
+        fs::write(self.folder().join("pool.yml"), pool)?;
+        // Its statistics port cannot be turned off, and Debian's build has default paths in /var.
+        let line = format!("-c pool.yml -o /dev/stderr -p pid -a 127.0.0.1 -s {}", ports[1]);
+        self.spawn_program(&peers::twemproxy()?, &split(&line), &ports)?.ready()
+    }
+
     fn spawn(&self) -> Result<Running> {
-        let folder = self.folder();
         let ports = self.ports.map_or_else(|| free_ports(2), |ports| Ok(ports.into()))?;
+        let arguments = self.arguments(ports[0], ports[1]);
+        self.spawn_program(&self.plan.binaries[&self.server], &arguments, &ports)
+    }
+
+    fn spawn_program(
+        &self,
+        program: &Path,
+        arguments: &[String],
+        ports: &[u16],
+    ) -> Result<Running> {
+        let folder = self.folder();
         let mut command = pinned(self.cpus);
-        command.args(self.wrapper);
-        command.arg(&self.plan.binaries[&self.server]).args(self.arguments(ports[0], ports[1]));
+        command.args(self.wrapper).arg(program).args(arguments);
         Ok(Running {
             server: self.server,
             process: Process::start(command.current_dir(&folder), &folder)?,
@@ -232,6 +265,23 @@ impl Running {
 
     pub(super) fn connect(&self) -> Result<Connection> {
         Connection::open(self.port)
+    }
+
+    /// Opens connections that send one PING each, because a server may allocate its buffers only
+    /// then. Sets `maxclients` so that they fit.
+    pub(super) fn idle_connections(&self, count: u64) -> Result<Vec<Connection>> {
+        let needed = count + SPARE_CONNECTIONS;
+        ensure!(
+            process::open_files_max() >= needed,
+            "{count} connections need more open files: `ulimit -n {needed}`"
+        );
+        self.connect()?.call(&["CONFIG", "SET", "maxclients", &needed.to_string()])?;
+        let open = |_| {
+            let mut connection = self.connect()?;
+            connection.call(&["PING"])?;
+            Ok(connection)
+        };
+        (0..count).map(open).collect()
     }
 
     pub(super) fn resident_bytes(&self) -> Result<f64> {

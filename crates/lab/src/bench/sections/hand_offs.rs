@@ -26,13 +26,13 @@ pub(super) fn measure(round: &mut Round<'_>) {
     round.each(TREFOIL_AND_VALKEY, "lone node", |turn| idle(turn, 1, Kind::Lone).map(drop));
     round.each(TREFOIL_AND_VALKEY, "leader and 2 followers", single_leader);
     round.each(only_trefoil, "leaderless, 3 nodes", |turn| {
-        let nodes = idle(turn, 3, Kind::Partitioned)?;
+        let nodes = idle(turn, 3, Kind::Leaderless)?;
         let sleeps = send_sets(turn, &nodes)?;
         turn.add_for("leaderless coordinator", SLEEPS, Unit::Frequency, sleeps[0]);
         Ok(())
     });
     round.each(only_trefoil, "leaderless, 12 nodes", |turn| {
-        idle(turn, 12, Kind::Partitioned).map(drop)
+        idle(turn, 12, Kind::Leaderless).map(drop)
     });
 }
 
@@ -73,11 +73,9 @@ fn send_sets(turn: &mut Turn<'_>, nodes: &[Running]) -> Result<Vec<f64>> {
     let load = Load {
         connections: 1,
         then: (!turn.server.is_trefoil()).then_some("WAIT 1 0"),
-        // The generator would not count the requests of a warm-up, so that is a load of its own.
-        warmup_seconds: 0.0,
         ..Load::sets(1, turn.plan.scale.few_keys, turn.plan.scale.seconds)
     };
-    load::run(&nodes[0], &Load { seconds: load.seconds / 10.0, ..load })?;
+    let load = load::warm_up(&nodes[0], &load)?;
     let counters = count_sleeps(nodes)?;
     let (measured, [median_us, p99_us]) =
         load::start(&nodes[0], &load)?.measured_with_latencies(["p50", "p99"])?;

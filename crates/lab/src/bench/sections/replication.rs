@@ -22,8 +22,8 @@ const LONE_BY_TREFOIL_BENCH: &str = "lone node (trefoil bench)";
 /// A lone node precedes the topologies that are compared with it.
 const TOPOLOGIES: [(&str, Topology); 7] = [
     (LONE, Topology { nodes: 1, kind: Kind::Lone }),
-    ("leaderless, 3 nodes", Topology { nodes: 3, kind: Kind::Leaderless("") }),
-    ("leaderless, 5 nodes, n=3", Topology { nodes: 5, kind: Kind::Leaderless("--n 3") }),
+    ("leaderless, 3 nodes", Topology { nodes: 3, kind: Kind::Leaderless }),
+    ("leaderless, 5 nodes, n=3", Topology { nodes: 5, kind: Kind::Leaderless }),
     ("multi-leader, 3 regions", Topology { nodes: 3, kind: Kind::MultiLeader }),
     ("leader and 2 followers, async", Topology { nodes: 3, kind: Kind::Async }),
     (LONE_BY_TREFOIL_BENCH, Topology { nodes: 1, kind: Kind::Lone }),
@@ -49,7 +49,7 @@ fn measure_one(name: &str, topology: Topology, turn: &mut Turn<'_>) -> Result<()
     }
     rest(plan.scale.settling_time() / 3)?;
     let uses_trefoil_bench = topology.kind == Kind::SemiSync || name == LONE_BY_TREFOIL_BENCH;
-    let has_reads = name == LONE || matches!(topology.kind, Kind::Leaderless(_));
+    let has_reads = name == LONE || topology.kind == Kind::Leaderless;
     let needs_wait = topology.kind == Kind::SemiSync && !turn.server.is_trefoil();
     for command in ["set", "get"].into_iter().take(if has_reads { 2 } else { 1 }) {
         let load = Load {

@@ -7,7 +7,7 @@ use crate::bench::figures::Unit;
 use crate::bench::load::{self, Load, Measured, Tail};
 use crate::bench::round::{Round, Turn};
 use crate::bench::servers::{Launch, Running, Server};
-use crate::bench::{process, tools};
+use crate::bench::tools;
 use crate::wait::rest;
 
 /// A way to run a closed loop.
@@ -19,8 +19,7 @@ const TOOLS: [(&str, Tool); 2] =
 /// Latencies are comparable only if every server took about the offered rate.
 const RATE_SHARE_MIN: f64 = 0.9;
 
-/// Below the servers' default limit of 10,000 clients.
-const IDLE_CONNECTIONS: u32 = 5_000;
+const IDLE_CONNECTIONS: u64 = 5_000;
 
 pub(super) fn throughput(round: &mut Round<'_>) {
     let plan = round.plan;
@@ -95,22 +94,11 @@ pub(super) fn add_memory(turn: &mut Turn<'_>, workload: &str, running: &Running)
     Ok(())
 }
 
-/// Each connection sends one PING, because a server may allocate its buffers only then.
 pub(super) fn connections(round: &mut Round<'_>) {
     round.each(RESP_SERVERS, "idle after one PING", |turn| {
-        let needed = u64::from(IDLE_CONNECTIONS) + 200;
-        ensure!(
-            process::open_files_max()? >= needed,
-            "{IDLE_CONNECTIONS} connections need more open files: `ulimit -n {needed}`"
-        );
         let running = Launch::new(turn.plan, turn.server).start()?;
         let before = running.resident_bytes()?;
-        let mut connections = Vec::new();
-        for _ in 0..IDLE_CONNECTIONS {
-            let mut connection = running.connect()?;
-            connection.call(&["PING"])?;
-            connections.push(connection);
-        }
+        let connections = running.idle_connections(IDLE_CONNECTIONS)?;
         let each = (running.resident_bytes()? - before) / connections.len() as f64;
         turn.add("Memory per connection", Unit::Bytes, each);
         Ok(())

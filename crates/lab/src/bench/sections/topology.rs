@@ -24,11 +24,10 @@ pub(super) enum Kind {
     Lone,
     Async,
     SemiSync,
+    /// A static list of regions with one node each. The first is the default home.
     MultiLeader,
-    /// A static member list, with these further flags.
-    Leaderless(&'static str),
-    /// Leaderless nodes that found a cluster together, with [`COPIES`] replicas of each key.
-    Partitioned,
+    /// Nodes that found a cluster together, by default with [`COPIES`] replicas of each key.
+    Leaderless,
     /// Single-leader shards of [`COPIES`] consecutive nodes.
     Sharded,
 }
@@ -54,7 +53,7 @@ pub(super) fn start_wrapped(
     let (first_node, nodes, kind) = match mode {
         Mode::Lone => (0, 1, Kind::Lone),
         Mode::Regions => (1, 2, Kind::MultiLeader),
-        Mode::Leaderless => (3, 3, Kind::Leaderless("")),
+        Mode::Leaderless => (3, 3, Kind::Leaderless),
     };
     Topology { nodes, kind }.start(plan, server, first_node, wrapper)
 }
@@ -90,10 +89,10 @@ impl Topology {
             };
             // A founder opens its client port only when all the others are running.
             let running =
-                if self.kind == Kind::Partitioned { launch.spawn_empty() } else { launch.start() };
+                if self.kind == Kind::Leaderless { launch.spawn_empty() } else { launch.start() };
             nodes.push(running.with_context(|| format!("node {node}"))?);
         }
-        if self.kind == Kind::Partitioned {
+        if self.kind == Kind::Leaderless {
             wait_until("the founders serve", START_TIMEOUT, || {
                 // The others would wait for a founder that has ended, and hide its error.
                 nodes.iter_mut().try_for_each(|node| node.process.check_alive())?;
@@ -107,20 +106,19 @@ impl Topology {
     }
 
     fn trefoil_flags(&self, node: usize, peers: &[u16]) -> Vec<String> {
-        let members = peers.iter().enumerate().map(|(at, port)| format!("n{at}=127.0.0.1:{port}"));
-        let regions =
-            format!("--region n{node} --regions {}", members.collect::<Vec<_>>().join(","));
         let join = if node == 0 { String::new() } else { format!("--join 127.0.0.1:{}", peers[0]) };
         let role = match self.kind {
             Kind::Lone => String::new(),
             Kind::Async => format!("--acks async {join}"),
             Kind::SemiSync => format!("--acks semi-sync:1 {join}"),
-            Kind::MultiLeader => regions,
-            Kind::Leaderless(flags) => format!("{regions} --r quorum --w quorum {flags}"),
-            Kind::Partitioned => {
+            Kind::MultiLeader => {
+                let members =
+                    peers.iter().enumerate().map(|(at, port)| format!("n{at}=127.0.0.1:{port}"));
+                format!("--region n{node} --regions {}", members.collect::<Vec<_>>().join(","))
+            }
+            Kind::Leaderless => {
                 let founders: String = peers.iter().map(|it| format!(" 127.0.0.1:{it}")).collect();
-                let quorums = format!("--n {COPIES} --r quorum --w quorum");
-                format!("--mode leaderless --node-name n{node} {quorums} --join{founders}")
+                format!("--mode leaderless --node-name n{node} --join{founders}")
             }
             Kind::Sharded if node == 0 => {
                 format!("--acks semi-sync:1 --shards {} --shard-size {COPIES}", self.nodes / COPIES)
@@ -135,7 +133,7 @@ impl Topology {
     pub(super) fn await_connected(&self, nodes: &[Running]) -> Result<()> {
         let (nodes_per_writer, followers) = match self.kind {
             Kind::Lone | Kind::Async | Kind::SemiSync => (self.nodes, self.nodes - 1),
-            Kind::MultiLeader | Kind::Leaderless(_) | Kind::Partitioned => (1, self.nodes - 1),
+            Kind::MultiLeader | Kind::Leaderless => (1, self.nodes - 1),
             Kind::Sharded => (COPIES, COPIES - 1),
         };
         wait_until("all nodes are connected", START_TIMEOUT, || {
@@ -153,7 +151,7 @@ impl Topology {
 
     fn check_keys_are_placed(&self, node: &mut Connection) -> Result<()> {
         match self.kind {
-            Kind::Partitioned => {
+            Kind::Leaderless => {
                 for field in ["shards_to_come", "shards_to_go"] {
                     ensure!(node.info_number("replication", field)? == 0.0, "{field} is not 0");
                 }

@@ -80,6 +80,11 @@ fn reliable_queue(step: u64, _user: u64) -> String {
     format!("LPUSH {waiting} {job}\nLMOVE {waiting} {active} RIGHT LEFT\nLREM {active} 1 {job}")
 }
 
+fn pipelined_watch(step: u64, _user: u64) -> String {
+    let key = format!("{{account}}:{}", connection_of(step, 6));
+    format!("WATCH {key}\nGET {key}\nMULTI\nSET {key} {step}\nINCR {key}:version\nEXEC")
+}
+
 /// The connection that sends a step of so many commands. Steps on its own keys stay in order.
 fn connection_of(step: u64, commands: usize) -> usize {
     step as usize / (PIPELINE / commands) % CONNECTIONS
@@ -100,7 +105,9 @@ pub(in crate::bench::sections) fn applications(round: &mut Round<'_>) {
     }
     round.add_median(CPU_PER_COMMAND, &COMMON.map(|(workload, _)| workload));
     deployments.measure_cpu(round, "reliable queue", &traffic(reliable_queue));
-    transactions(round, &deployments, commands / 10);
+    measure_worse_entry(round, &deployments, "WATCH and MULTI", &check_and_set(commands / 10));
+    measure_worse_entry(round, &deployments, "pipelined WATCH", &traffic(pipelined_watch));
+    measure_worse_entry(round, &deployments, "hot key", &traffic(|_, _| "INCR hot".to_owned()));
     outliers::measure(round, &deployments);
 }
 
@@ -129,9 +136,8 @@ pub(super) fn data_set(users: u64) -> Traffic {
     Traffic::new(CONNECTIONS, PIPELINE, steps.chain((0..CONNECTIONS).map(of_connection)))
 }
 
-/// Uncontended check-and-set in two round trips. The keys share a shard, so of any two nodes at
-/// least one is not their primary or home. The sample is the more expensive entry point of two.
-fn transactions(round: &mut Round<'_>, deployments: &Deployments, count: u64) {
+/// So many uncontended transactions, each in two round trips.
+fn check_and_set(count: u64) -> Traffic {
     let round_trip = |at: usize| {
         let key = format!("{{account}}:{}", at % CONNECTIONS);
         match at / CONNECTIONS % 2 {
@@ -140,7 +146,17 @@ fn transactions(round: &mut Round<'_>, deployments: &Deployments, count: u64) {
         }
     };
     let round_trips = 2 * (count as usize).next_multiple_of(CONNECTIONS);
-    let traffic = Traffic::new(CONNECTIONS, 1, (0..round_trips).map(round_trip));
+    Traffic::new(CONNECTIONS, 1, (0..round_trips).map(round_trip))
+}
+
+/// Records the more expensive of two entry nodes. The keys of `traffic` must share a hash slot, so
+/// that at least one of the two is not their primary or home.
+fn measure_worse_entry(
+    round: &mut Round<'_>,
+    deployments: &Deployments,
+    workload: &str,
+    traffic: &Traffic,
+) {
     let measure = |deployment: &Deployment, permit| {
         let mut most = 0.0;
         if let [_, second, ..] = deployment.nodes.as_slice() {
@@ -152,5 +168,5 @@ fn transactions(round: &mut Round<'_>, deployments: &Deployments, count: u64) {
         })?;
         Ok(seconds.max(most))
     };
-    deployments.each(round, "WATCH and MULTI", measure, cpu_per_command(&traffic));
+    deployments.each(round, workload, measure, cpu_per_command(traffic));
 }

@@ -9,15 +9,20 @@ use anyhow::{Result, bail};
 use super::deployment::{Deployment, Deployments};
 use super::traffic::Traffic;
 use super::{scatter, value, with_elements};
+use crate::bench::connection;
 use crate::bench::figures::{Unit, thousands};
 use crate::bench::round::Round;
+use crate::bench::sections::keys_label;
 use crate::resp::{Connection, Reply};
 use crate::wait::{rest, wait_until};
 
-/// A label, the command, and how many simple commands it is counted as.
-const REPEATED: [(&str, &str, u64); 5] = [
+/// A label, a step of one or two commands, and how many simple commands it is counted as.
+const REPEATED: [(&str, &str, u64); 7] = [
     ("GET of 256 kB", "GET page", 100),
     ("BITCOUNT of 1 MB", "BITCOUNT bitmap", 100),
+    // Valkey does not log a SETBIT that changes nothing.
+    ("SETBIT on 1 MB", "SETBIT bitmap 4000000 1\nSETBIT bitmap 4000000 0", 5),
+    ("APPEND to 1 MB", "APPEND bitmap 12345678", 3),
     ("SINTER of two sets of 400 integers", "SINTER {set}:19 {set}:23", 100),
     (
         "PFCOUNT of 7 dense keys",
@@ -26,6 +31,9 @@ const REPEATED: [(&str, &str, u64); 5] = [
     ),
     ("ZUNIONSTORE of two sets of 1,000", "ZUNIONSTORE {rank}:all 2 {rank}:0 {rank}:500", 500),
 ];
+
+/// The small keys that SCAN examines.
+const SCANNED_KEYS: u64 = 10_000;
 
 /// The elements in each command that builds a large value.
 const CHUNK: u64 = 500;
@@ -45,6 +53,16 @@ pub(in crate::bench::sections) fn commands(round: &mut Round<'_>) {
         let traffic = Traffic::new(1, 16, (0..work / weight).map(|_| command.to_owned()));
         deployments.measure_cpu(round, workload, &traffic);
     }
+
+    let scans = work / 1_000;
+    let scan_all = |deployment: &Deployment, _permit| {
+        let mut connection = deployment.first().connect()?;
+        deployment.cpu_seconds(|| (0..scans).try_for_each(|_| scan(&mut connection)))
+    };
+    let workload = format!("SCAN with MATCH, {}", keys_label(SCANNED_KEYS));
+    deployments.each(round, &workload, scan_all, |deployment, turn, seconds| {
+        deployment.add(turn, "CPU per pass", Unit::Microseconds, seconds * 1e6 / scans as f64);
+    });
 
     // The probes would add to the CPU time, so the key is renamed twice.
     let workload = format!("RENAME of {} fields", thousands(fields as i64));
@@ -82,11 +100,26 @@ fn data_set(fields: u64) -> Traffic {
         let start = format!("PFADD {{day}}:{}", chunk % 7);
         steps.push(with_elements(&start, CHUNK, |at| format!("{chunk}:{at}")));
     }
+    for chunk in 0..SCANNED_KEYS / CHUNK {
+        steps.push(with_elements("MSET", CHUNK, |at| format!("item:{} 1", chunk * CHUNK + at)));
+    }
     for chunk in 0..fields / CHUNK {
         let field = |at| format!("field:{chunk}:{at} {}", value(at, 16));
         steps.push(with_elements("HSET hash", CHUNK, field));
     }
     Traffic::new(1, 4, steps)
+}
+
+/// Follows the cursor to its end, because the keys that one call examines depend on the mode.
+fn scan(connection: &mut connection::Connection) -> Result<()> {
+    let mut cursor = "0".to_owned();
+    loop {
+        let reply = connection.call(&["SCAN", &cursor, "MATCH", "item:*999", "COUNT", "1000"])?;
+        reply.lines().next().unwrap_or_default().clone_into(&mut cursor);
+        if cursor == "0" {
+            return Ok(());
+        }
+    }
 }
 
 /// Renames the hash, and waits until every node has it. Returns whether the reply was a timeout,

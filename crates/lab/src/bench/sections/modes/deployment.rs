@@ -28,9 +28,19 @@ pub(super) struct Deployment {
 }
 
 impl Deployment {
-    /// The port of the node that clients use.
+    /// The node that clients use. With regions, it is the default home.
+    pub(super) fn first(&self) -> &Running {
+        &self.nodes[0]
+    }
+
+    /// The port of the first node.
     pub(super) fn port(&self) -> u16 {
-        self.nodes[0].port
+        self.first().port
+    }
+
+    /// The second node, or the first if it is alone. With regions, it is not the default home.
+    pub(super) fn second(&self) -> &Running {
+        self.nodes.get(1).unwrap_or(&self.nodes[0])
     }
 
     /// Waits until every node has all writes, has dropped their CRDT metadata, and has freed what
@@ -77,6 +87,9 @@ impl Deployment {
         }
     }
 }
+
+/// Selects the node to which clients connect.
+pub(super) type Entry = fn(&Deployment) -> &Running;
 
 /// The right to send load. The next deployment starts when it is dropped.
 pub(super) struct Permit {
@@ -147,10 +160,21 @@ impl Deployments {
 
     /// Sends `traffic` through the first node, and records the CPU time per command.
     pub(super) fn measure_cpu(&self, round: &mut Round<'_>, workload: &str, traffic: &Traffic) {
+        self.measure_cpu_at(round, workload, traffic, Deployment::first);
+    }
+
+    /// Like [`Deployments::measure_cpu`], through the node that `entry` selects.
+    pub(super) fn measure_cpu_at(
+        &self,
+        round: &mut Round<'_>,
+        workload: &str,
+        traffic: &Traffic,
+        entry: Entry,
+    ) {
         let measure = |deployment: &Deployment, permit| {
             deployment.cpu_seconds(|| {
                 let _permit = permit;
-                traffic.send(deployment.port())
+                traffic.send(entry(deployment).port)
             })
         };
         self.each(round, workload, measure, cpu_per_command(traffic));

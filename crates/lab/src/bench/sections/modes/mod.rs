@@ -7,6 +7,7 @@ mod applications;
 mod commands;
 mod deployment;
 mod instructions;
+mod ordered;
 mod outliers;
 mod shapes;
 mod traffic;
@@ -14,6 +15,7 @@ mod traffic;
 pub(super) use applications::applications;
 pub(super) use commands::commands;
 pub(super) use instructions::instructions;
+pub(super) use ordered::ordered;
 pub(super) use shapes::shapes;
 pub(super) use traffic::connect;
 

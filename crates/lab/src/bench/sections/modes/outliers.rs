@@ -7,7 +7,8 @@ use anyhow::Result;
 use super::applications::{GROUPS, Script, pipelined};
 use super::deployment::{Deployment, Deployments, cpu_per_command};
 use super::traffic::Traffic;
-use super::{value, with_elements};
+use super::{scatter, value, with_elements};
+use crate::bench::load::CONNECTIONS;
 use crate::bench::round::Round;
 use crate::wait::wait_until;
 
@@ -102,6 +103,21 @@ pub(super) fn measure(round: &mut Round<'_>, deployments: &Deployments) {
         })
     };
     deployments.each(round, "shared keys", measure, cpu_per_command(&shared));
+    beside_idle_connections(round, deployments);
+}
+
+/// Unpipelined SETs, on a node that also has many connections which send nothing.
+fn beside_idle_connections(round: &mut Round<'_>, deployments: &Deployments) {
+    let scale = &round.plan.scale;
+    let commands = scale.workload_commands();
+    let set = |step| format!("SET key:{} {}", scatter(step, commands / 10), value(step, 64));
+    let traffic = Traffic::new(CONNECTIONS as usize, 1, (0..commands).map(set));
+    // The permit is kept to the end, so that only one deployment's connections are open at a time.
+    let measure = |deployment: &Deployment, _permit| {
+        let _idle = deployment.first().idle_connections(scale.idle_connections())?;
+        deployment.cpu_seconds(|| traffic.send(deployment.port()))
+    };
+    deployments.each(round, "idle connections", measure, cpu_per_command(&traffic));
 }
 
 fn add_job(step: u64, queue: u64) -> String {

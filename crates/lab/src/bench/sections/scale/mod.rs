@@ -32,7 +32,7 @@ struct Costs {
 pub(super) fn measure(round: &mut Round<'_>) {
     let plan = round.plan;
     let sets = Set::for_keys(plan.scale.few_keys);
-    for (mode, kind) in [("leaderless", Kind::Partitioned), ("sharded", Kind::Sharded)] {
+    for (mode, kind) in [("leaderless", Kind::Leaderless), ("sharded", Kind::Sharded)] {
         for &nodes in &plan.cluster_sizes {
             let name = format!("{mode}, {nodes} nodes");
             round.each(&[Server::Trefoil, Server::Baseline], &name, |turn| {
