@@ -137,11 +137,26 @@ def test_a_group_and_a_blocked_reader_survive_a_failover(nodes):  # noqa: F811
     client.xreadgroup("g", "ann", {"s": ">"}, count=2)
     client.xack("s", "g", "1-0")
     caught_up(leader, follower, other)
-    with blocked(follower, "XREAD BLOCK 0 STREAMS s 3", leader) as reader:
-        leader.kill()
-        client = client_of(leader_of([follower, other]))
-        client.xadd("s", {"f": "v"}, "4-0")
-        assert reader() == entries("s", "4-0")
+    with (
+        blocked(follower, "XREAD BLOCK 0 STREAMS s 3", leader) as by_id,
+        blocked(follower, "XREAD BLOCK 0 STREAMS none s 0 $", leader) as forwarded,
+        blocked(follower, "XREAD BLOCK 0 STREAMS new +", leader) as last,
+        blocked(leader, "XREAD BLOCK 0 STREAMS s $") as deposed,
+    ):
+        # The entries exist before any of these reads runs again.
+        with follower.frozen():
+            leader.ask("FAILOVER", "TO", "127.0.0.1", other.port)
+            client = client_of(leader_of([other]))
+            client.xadd("s", {"f": "v"}, "4-0")
+            client.pipeline().xadd("new", {"f": "v"}, "1-0").xadd("new", {"f": "v"}, "2-0").execute()
+        assert by_id() == forwarded() == deposed() == entries("s", "4-0")
+        assert last() == entries("new", "1-0", "2-0")
+    caught_up(other, leader, follower)
+    with blocked(other, "XREAD BLOCK 0 STREAMS new $") as deposed:
+        with other.frozen():
+            client = client_of(leader_of([leader, follower]))
+            client.xadd("new", {"f": "v"}, "3-0")
+        assert deposed() == entries("new", "3-0")
     assert client.xautoclaim("s", "g", "bob", 0, justid=True) == [b"2-0"]
     assert list(dict(client.xreadgroup("g", "bob", {"s": ">"})[0][1])) == [b"3-0", b"4-0"]
 

@@ -100,6 +100,8 @@ def test_consumers_outlast_the_outage_of_a_leader(tmp_path, stack, mode):
         consumers += block_all(stack, server, f"during-{name}")
         await_refusal(stack, server)
         assert [call(poller, "BRPOP polled 0.1") for _ in range(2)] == [NIL, NIL]
+        # No node can say what `$` means now, so waiting could skip entries.
+        assert call(poller, "XREAD BLOCK 0 STREAMS polled $").startswith(b"-UNBLOCKED")
         send(poller, "MULTI", f"INCR beats-{name}", "EXEC")
         await_refusal(stack, server)
 

@@ -38,6 +38,14 @@ pub fn may_block(spec: &Spec, args: Args<'_>) -> bool {
         && blocking_of(spec).is_none_or(|blocking| (blocking.timeout_at)(args).is_some())
 }
 
+/// The indexes of a blocking read's `$` and `+` arguments, whose meaning depends on when it runs.
+#[must_use]
+pub fn relative_starts(spec: &Spec, args: Args<'_>) -> Vec<usize> {
+    let blocking = spec.flags.has(Flags::READONLY).then(|| blocking_of(spec)).flatten();
+    let starts = blocking.map_or(0..0, |blocking| (blocking.starts_at)(args));
+    starts.filter(|&at| matches!(args.get(at), b"$" | b"+")).collect()
+}
+
 /// How a command waits, if it belongs to a registered type.
 pub(crate) fn blocking_of(spec: &Spec) -> Option<Blocking> {
     let owner = all().find(|it| it.commands().iter().any(|command| command.spec.name == spec.name));

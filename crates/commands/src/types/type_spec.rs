@@ -1,5 +1,7 @@
 //! The interface between a registered data type and everything above the store.
 
+use std::ops::Range;
+
 use trefoil_store::Key;
 use trefoil_store::record::{Edit, Edits};
 use trefoil_store::txn::{Kept, Txn, WrongType};
@@ -41,6 +43,8 @@ pub struct Quoting {
 pub struct Blocking {
     /// The index of the timeout in milliseconds, if a call of a blocking command asks to wait.
     pub timeout_at: fn(Args<'_>) -> Option<usize>,
+    /// The indexes of the positions after which a call reads.
+    pub starts_at: fn(Args<'_>) -> Range<usize>,
     /// The arguments of a call that is about to wait, with "from now on" replaced by a position.
     pub pin: fn(&mut Txn<'_>, Args<'_>) -> Words,
     /// Whether a pinned call would now get an answer because of this key, whose stripe is held.

@@ -60,6 +60,7 @@ pub(super) struct StreamRequest<'a> {
 /// The events of one link.
 pub(super) struct Activity {
     pub(super) mux: SharedMux,
+    pub(super) level: FeatureLevel,
     /// `None` if this worker dialed the link.
     pub(super) origin: Option<Origin>,
     pub(super) events: Vec<Event>,
@@ -85,8 +86,8 @@ struct Link {
     is_write_blocked: bool,
     /// The node at the other end.
     peer: NodeId,
-    /// This end has dialed a node that answers heartbeats with its own.
-    has_started_heartbeats: bool,
+    /// The protocol version that the handshake has chosen.
+    level: FeatureLevel,
     /// A stream was opened since the last read. Even the previous release answers that at once.
     awaits_answer: bool,
     /// For how long this worker has been running without reading a byte from the link.
@@ -158,7 +159,7 @@ impl Links {
             has_ended: false,
             is_write_blocked: false,
             peer,
-            has_started_heartbeats: false,
+            level: FeatureLevel::CURRENT,
             awaits_answer: false,
             silent_ms: 0,
             used_ms: now_ms,
@@ -191,8 +192,8 @@ impl Links {
             link.mux.lock().allow_growth();
             if link.origin.is_none() && level >= FeatureLevel::CURRENT {
                 link.mux.lock().start_heartbeats();
-                link.has_started_heartbeats = true;
             }
+            link.level = level;
             Ok(socket)
         });
         link.carrier = registered.map_or_else(Carrier::Failed, Carrier::Socket);
@@ -243,7 +244,8 @@ impl Links {
             if let Err(error) = &result {
                 link.mux.lock().fail(&error.to_string(), &mut events);
             }
-            activities.push(Activity { mux: link.mux.clone(), origin: link.origin, events });
+            let Link { origin, level, .. } = *link;
+            activities.push(Activity { mux: link.mux.clone(), level, origin, events });
             result.is_ok()
         });
         activities
@@ -319,8 +321,9 @@ impl Link {
     /// Whether both ends send heartbeats. The dialer decides, because the previous release and the
     /// blocking clients of a node's own threads send none.
     fn has_heartbeats(&self) -> bool {
+        let has_started = self.origin.is_none() && self.level >= FeatureLevel::CURRENT;
         matches!(self.carrier, Carrier::Socket(_))
-            && (self.has_started_heartbeats || self.mux.lock().has_received_heartbeat())
+            && (has_started || self.mux.lock().has_received_heartbeat())
     }
 
     fn expects_input(&self) -> bool {

@@ -448,6 +448,9 @@ impl Turn {
         for source in self.sources.drain(..) {
             let Some(connection) = connections.get_mut(source.connection) else { continue };
             keep_rest(&source, &self.scratch, connection);
+            if connection.parked {
+                pin_blocked_read(connection, &self.limits);
+            }
             connection.session.publish(now_ms);
             let parsed = &self.commands[source.commands];
             let done = parsed.partition_point(|it| (it.frame as usize) < source.consumed);
@@ -505,6 +508,21 @@ fn keep_rest(source: &Source, scratch: &[u8], connection: &mut Connection) {
         None => {
             connection.input.drain(..source.consumed);
         }
+    }
+}
+
+/// Replaces a read that has just blocked, at the start of the input, with its pinned form.
+fn pin_blocked_read(connection: &mut Connection, limits: &Limits) {
+    if let Some(waiting) = &mut connection.session.waiting
+        && std::mem::take(&mut waiting.replaces_input)
+        && let Some(waiter) = &waiting.waiter
+        && let Ok(Parsed::Command { consumed } | Parsed::Inline { consumed, .. }) =
+            Parser::new().parse(&connection.input, limits, &mut Vec::new())
+    {
+        let mut frame = Vec::new();
+        forward::put_command(&mut frame, waiter.request.args());
+        connection.input.splice(..consumed, frame);
+        connection.parsed = None;
     }
 }
 

@@ -1,8 +1,14 @@
 //! The state that a blocking data command keeps while it moves between nodes.
+//!
+//! A read from `$` or `+` is *pinned* when it would first block: the client's node replaces it, in
+//! the client's input, with a read from the positions that those mean then. So it misses nothing
+//! when it runs again. If it is interrupted before that, it fails.
 
 use trefoil_clock::{Hlc, RegionId};
-use trefoil_commands::{Flags, Timeout};
+use trefoil_commands::Timeout;
+use trefoil_commands::types::relative_starts;
 use trefoil_wire::Args;
+use trefoil_wire::resp::client::encode_command;
 
 use super::{Restrictions, Session, Suspended};
 use crate::table::{Entry, OwnedArgs, Run};
@@ -18,6 +24,8 @@ pub struct BlockingCall {
     /// Set if it is a pop whose primary was lost. Until the next primary has found the keys
     /// unchanged, it must neither run nor be reported as not executed.
     pub(crate) doubt: Option<IdleMark>,
+    /// Set until a read is pinned: the command, and the indexes of its `$` and `+` arguments.
+    pub(crate) unpinned: Option<(OwnedArgs, Vec<usize>)>,
 }
 
 /// A primary's statement that a pop which is blocked on it has no record up to a timestamp.
@@ -37,7 +45,27 @@ impl BlockingCall {
         let timeout = Timeout::of(&entry.spec, args);
         let timeout = timeout.filter(|_| matches!(entry.run, Run::Data(..)))?;
         let until_ms = timeout.millis.map_or(u64::MAX, |millis| now_ms.saturating_add(millis));
-        Some(Box::new(BlockingCall { timeout, until_ms, is_interrupted: false, doubt: None }))
+        let starts = relative_starts(&entry.spec, args);
+        let unpinned = (!starts.is_empty()).then(|| {
+            let mut command = OwnedArgs::default();
+            args.iter().for_each(|arg| command.push(&[arg]));
+            (command, starts)
+        });
+        let (is_interrupted, doubt) = (false, None);
+        Some(Box::new(BlockingCall { timeout, until_ms, is_interrupted, doubt, unpinned }))
+    }
+
+    /// Pins a read to the `positions` that its target has named, and returns it encoded.
+    pub(crate) fn pin(&mut self, positions: &[u8]) -> Option<Vec<u8>> {
+        let (command, starts) = self.unpinned.take()?;
+        let mut words: Vec<_> = command.args().iter().collect();
+        let mut positions = positions.split(|byte| *byte == b' ');
+        for at in starts {
+            words[at] = positions.next()?;
+        }
+        let mut frame = Vec::new();
+        encode_command(&mut frame, &words);
+        Some(frame)
     }
 
     /// When the timeout ends, in Unix milliseconds.
@@ -59,10 +87,8 @@ impl BlockingCall {
 
 impl Session {
     /// Starts the timeout of a command that may block, unless it has started already.
-    #[inline]
     pub(crate) fn begin_blocking(&mut self, entry: &Entry, args: Args<'_>, now_ms: u64) {
-        if !entry.spec.flags.has(Flags::BLOCKING) || self.suspended.is_some() || self.queues(entry)
-        {
+        if self.suspended.is_some() || self.queues(entry) {
             return;
         }
         let Some(call) = BlockingCall::new(entry, args, now_ms) else { return };
@@ -71,6 +97,16 @@ impl Session {
         if !self.restrictions.has(Restrictions::IN_FLIGHT) {
             self.suspended = Some(Suspended::Blocking(self.with_announced_doubt(call)));
         }
+    }
+
+    /// Whether the current command is a read that was interrupted before it was pinned.
+    pub(crate) fn has_lost_start(&mut self) -> bool {
+        self.blocking_call().is_some_and(|call| call.is_interrupted && call.unpinned.is_some())
+    }
+
+    /// Whether this is a stream whose dialer pins reads.
+    pub(crate) fn dialer_pins(&self) -> bool {
+        self.freshness.as_ref().is_some_and(|it| it.dialer_pins)
     }
 
     /// Notes that the stream's next blocking command has been blocked on a primary that was lost.

@@ -175,7 +175,7 @@ pub struct Waiting {
     pub until_ms: u64,
     /// When a blocked command runs again if the deadline is later, in Unix milliseconds.
     pub(crate) due_ms: u64,
-    /// The record that must become durable.
+    /// The record that must become durable. For a pinned read, the last one that it has seen.
     pub target: Lsn,
     /// The role generation when the wait began. In another generation, `target` may name a
     /// different record.
@@ -186,6 +186,8 @@ pub struct Waiting {
     pub asked_ms: u64,
     /// Set if it is blocked on keys; goes with [`Restrictions::WAITS`].
     pub(crate) waiter: Option<Arc<Waiter>>,
+    /// The waiter's command has been pinned, and has yet to replace the one in the client's input.
+    pub(crate) replaces_input: bool,
     /// It waits for the end of an outage; goes with [`Restrictions::WAITS`].
     pub(crate) is_held_back: bool,
     /// How long the command ran before it blocked on keys.
@@ -222,6 +224,7 @@ impl Waiting {
             asked,
             asked_ms: 0,
             waiter,
+            replaces_input: false,
             is_held_back: false,
             ran: Duration::ZERO,
             counted,

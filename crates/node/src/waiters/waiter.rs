@@ -112,6 +112,12 @@ impl Request {
         Args::new(&self.bytes, &self.spans)
     }
 
+    /// Some of its arguments, with spaces between them.
+    pub(crate) fn joined(&self, indexes: &[usize]) -> String {
+        let words: Vec<_> = indexes.iter().map(|&at| self.args().get(at)).collect();
+        String::from_utf8_lossy(&words.join(&b' ')).into_owned()
+    }
+
     /// All keys that the command names.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let args = self.args();

@@ -2,6 +2,7 @@
 
 use crossbeam_epoch::Guard;
 use trefoil_commands::CommandError::{NeedsRecacheToken, NeedsTransfer, TakesLong};
+use trefoil_commands::types::relative_starts;
 use trefoil_commands::{CommandError, Flags, Hold};
 use trefoil_replica::Replica;
 use trefoil_store::{Key, KeyHash};
@@ -36,6 +37,8 @@ pub(super) struct Admitted<'a> {
 enum Interruption {
     /// It has found nothing, and waits for a write.
     Blocked,
+    /// It is a forwarded read that would block at these positions, which its dialer must know.
+    Pinned(String),
     /// Its handler has stopped before it changed or wrote anything, because of this need.
     Needs(CommandError),
 }
@@ -147,7 +150,9 @@ impl Worker {
             }
             return flow;
         }
-        session.begin_blocking(entry, args, self.now_ms());
+        if let Some(flow) = self.begin_blocking(session, command, out) {
+            return flow;
+        }
         let intent = self.executor.intent_of(entry, args, session.address.id);
         match self.executor.admit_for(Some(session), intent) {
             Ok(admission) => {
@@ -255,7 +260,13 @@ impl Worker {
                 Ok(Some(wait)) => {
                     // Under the locks, so that the next write sees the blocked client.
                     let request = Request::blocked(entry, args, wait, txn);
-                    begin_to_wait(node, scope.session, txn, request, wait, now_ms);
+                    let starts = relative_starts(&entry.spec, args);
+                    let is_pinned = !starts.is_empty();
+                    if is_pinned && scope.session.dialer_pins() {
+                        let positions = request.joined(&starts);
+                        return Ok(Progress::Pending(Interruption::Pinned(positions)));
+                    }
+                    begin_to_wait(node, scope.session, txn, request, is_pinned, wait, now_ms);
                     Ok(Progress::Pending(Interruption::Blocked))
                 }
                 Err(need @ (TakesLong(_) | NeedsTransfer | NeedsRecacheToken)) => {
@@ -289,9 +300,15 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Flow {
         // Its reply will come from a later read.
-        self.executor.take_dependency();
+        let read = self.executor.take_dependency();
         match interruption {
-            Interruption::Blocked => self.on_blocked(session, admitted.command),
+            Interruption::Blocked => self.on_blocked(session, admitted.command, read),
+            Interruption::Pinned(positions) => {
+                // A position that is not committed could be used again after a failover.
+                self.executor.depend_on(read);
+                Reply::new(out, session.protocol).simple(positions);
+                Flow::Continue
+            }
             // A forwarded command that fails is put back into the input, which must not start with
             // one that waits.
             _ if self.routing.queues_reply() => Flow::Retry,

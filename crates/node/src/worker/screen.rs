@@ -114,7 +114,9 @@ impl Worker {
         command @ Command { entry, args }: Command<'_>,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
-        session.begin_blocking(entry, args, self.now_ms());
+        if let Some(flow) = self.begin_blocking(session, command, out) {
+            return Some(flow);
+        }
         session.recognize_celery(entry, args);
         if let Some(refusal) =
             self.refusal_after_removal(entry).or_else(|| self.refusal_in_region(entry))

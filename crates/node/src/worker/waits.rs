@@ -23,6 +23,9 @@ use crate::table::Run;
 use crate::waiters::{Answer, Request, State, Waiter};
 use crate::worker::Flow;
 
+/// How often a pinned read checks whether its starting point is committed.
+const START_CHECK_MS: u64 = 20;
+
 /// Blocks a session whose command found nothing. The transaction still holds the keys' locks.
 #[cold]
 pub(super) fn begin_to_wait(
@@ -30,6 +33,7 @@ pub(super) fn begin_to_wait(
     session: &mut Session,
     txn: &mut Txn<'_>,
     request: Request,
+    is_pinned: bool,
     wait: Wait,
     now_ms: u64,
 ) {
@@ -63,6 +67,7 @@ pub(super) fn begin_to_wait(
     waiting.role_generation = node.replica.replication.role_generation();
     waiting.due_ms = waiter.due_ms();
     waiting.waiter = Some(waiter);
+    waiting.replaces_input = is_pinned;
     session.waiting = Some(Box::new(waiting));
     session.restrictions.set(Restrictions::WAITS);
     session.record.mark(Mark::BLOCKED);
@@ -85,15 +90,51 @@ impl Session {
 }
 
 impl Worker {
-    /// Parks a command that has blocked.
+    /// Starts the timeout of a command that may block. Refuses a read that could skip entries.
+    #[inline]
+    pub(super) fn begin_blocking(
+        &mut self,
+        session: &mut Session,
+        Command { entry, args }: Command<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        if !entry.spec.flags.has(Flags::BLOCKING) {
+            return None;
+        }
+        session.begin_blocking(entry, args, self.now_ms());
+        let error = Refusal::UnblockedWithoutStart;
+        session.has_lost_start().then(|| self.reject(session, error.text(), out))
+    }
+
+    /// Parks a command that has blocked after it has `read` the data up to that record.
     pub(super) fn on_blocked(
         &mut self,
         session: &mut Session,
         Command { entry, args }: Command<'_>,
+        read: Lsn,
     ) -> Flow {
         let ran = Duration::from_nanos(self.stats.on_blocked(entry, session, args));
-        session.waiting.as_mut().expect("the command has begun to wait").ran = ran;
+        let waiting = session.waiting.as_mut().expect("the command has begun to wait");
+        waiting.ran = ran;
+        if waiting.replaces_input {
+            waiting.target = read;
+            self.await_start(waiting);
+            session.blocking_call().into_iter().for_each(|call| call.unpinned = None);
+        }
         Flow::Wait
+    }
+
+    /// Clears the record up to which a pinned read has seen the data, once that is committed. Until
+    /// then, the read is checked again at intervals.
+    fn await_start(&self, waiting: &mut Waiting) {
+        if waiting.target == Lsn::ZERO {
+            return;
+        }
+        if self.replica.released_in(waiting.role_generation, None) >= Some(waiting.target) {
+            waiting.target = Lsn::ZERO;
+        } else {
+            waiting.due_ms = waiting.due_ms.min(self.now_ms() + START_CHECK_MS);
+        }
     }
 
     /// Continues a suspended or blocked command. Returns `None` if it must run again.
@@ -136,7 +177,12 @@ impl Worker {
         let (waiter, mut ran) = (Arc::clone(waiting.waiter.as_ref()?), waiting.ran);
         waiting.due_ms = waiter.due_ms();
         let replication = &self.replica.replication;
-        if waiting.role_generation != replication.role_generation() || !replication.is_leading() {
+        let is_deposed =
+            waiting.role_generation != replication.role_generation() || !replication.is_leading();
+        // A read was pinned to an entry that may be lost, and whose id can then be used again.
+        let has_lost_start =
+            is_deposed && waiting.target > replication.final_commit(waiting.role_generation);
+        if is_deposed {
             waiter.claim(State::Withdrawn);
         } else if self.now_ms() >= waiting.until_ms {
             waiter.claim(State::TimedOut);
@@ -144,6 +190,7 @@ impl Worker {
             // No other write has been admitted for it, so the command goes through admission again.
             waiter.claim(State::Withdrawn);
         }
+        self.await_start(waiting);
         let answer = waiter.take_answer();
         let state = waiter.state();
         if state == State::Waiting || (state == State::Served && answer.is_none()) {
@@ -159,6 +206,9 @@ impl Worker {
                     self.stats.on_failed(entry);
                 }
                 self.pass_on(session, &answer, out)
+            }
+            (State::Withdrawn, None) if has_lost_start => {
+                self.refuse(session, Refusal::UnblockedWithoutStart.text(), out)
             }
             (State::Withdrawn, None) => {
                 session.blocking_call()?.is_interrupted = true;

@@ -159,6 +159,8 @@ refusals! {
         UnblockedByClient = "UNBLOCKED client unblocked via CLIENT UNBLOCK",
         UnblockedByRoleChange = "UNBLOCKED force unblock from blocking operation, instance state \
             changed (master -> replica?)",
+        UnblockedWithoutStart = "UNBLOCKED this read was interrupted before its starting point was \
+            known, and may have missed entries; continue from the last id that you received",
         SwapWhileMerging = "ERR databases cannot be swapped in multi-leader or leaderless mode",
         Witness = "ERR this node is a witness and holds no data; connect to a data node (see \
             CLUSTER NODES)",

@@ -156,6 +156,7 @@ pub(super) const READ: Command<DataHandler> = Command::new(
 
 pub(super) const BLOCKING: Blocking = Blocking {
     timeout_at: |args| (args.len() > 4).then_some(4),
+    starts_at: |_| 2..3,
     pin,
     is_ready,
     due_ms: |_, _, _| None,

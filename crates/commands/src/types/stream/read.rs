@@ -113,6 +113,12 @@ fn key_range(args: Args<'_>) -> Range<usize> {
     streams.and_then(|(_, at)| keys_after(args, at)).unwrap_or_default()
 }
 
+/// The indexes of a call's ids.
+pub(super) fn id_range(args: Args<'_>) -> Range<usize> {
+    let keys = key_range(args);
+    keys.end..keys.end + keys.len()
+}
+
 fn keys_after(args: Args<'_>, at: usize) -> Option<Range<usize>> {
     let words = args.len() - at - 1;
     words.is_multiple_of(2).then_some(at + 1..at + 1 + words / 2)

@@ -36,6 +36,7 @@ impl TypeSpec for StreamSpec {
     fn blocking(&self) -> Option<Blocking> {
         Some(Blocking {
             timeout_at: read::stream_read_timeout_at,
+            starts_at: read::id_range,
             pin: read::pin_stream_read,
             is_ready: read::is_stream_read_ready,
             due_ms: read::stream_read_due_ms,

@@ -148,6 +148,12 @@ impl EventLoop {
             }
             self.needs_turn |= connection.parked;
         }
+        if std::mem::take(&mut upstream.has_pinned) {
+            self.needs_turn = true;
+            if !std::mem::replace(&mut connection.parked, true) {
+                self.parked.push(key);
+            }
+        }
         let may_send = upstream.inquiry.is_some()
             || (!upstream.expected.is_empty() && upstream.lanes.iter().any(|lane| lane.hands_off));
         if may_send && !std::mem::replace(&mut upstream.touched, true) {

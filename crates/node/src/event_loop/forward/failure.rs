@@ -536,7 +536,7 @@ impl Connection {
     }
 
     /// Has `frames` run next, and then the transaction that was `open` behind them.
-    fn prepend_input(&mut self, mut frames: Frames, open: Option<&Queue>) {
+    pub(super) fn prepend_input(&mut self, mut frames: Frames, open: Option<&Queue>) {
         if let Some(queue) = open {
             frames.put_transaction(queue, self.session.names);
         }
@@ -555,7 +555,12 @@ impl Connection {
     }
 
     /// Appends a command to `frames`, and restores the session state in which it was received.
-    fn put_back(&mut self, forwarded: ForwardedRequest, frame: &[u8], frames: &mut Frames) {
+    pub(super) fn put_back(
+        &mut self,
+        forwarded: ForwardedRequest,
+        frame: &[u8],
+        frames: &mut Frames,
+    ) {
         match forwarded.queue {
             Some(queue) if queue.is_unanswered => {
                 frames.put_transaction(&queue, self.session.names);
@@ -565,7 +570,7 @@ impl Connection {
         }
         // The session keeps the state of its next command only.
         if let Some(mut call) = forwarded.blocking.filter(|_| frames.bytes.is_empty()) {
-            call.is_interrupted = !self.session.is_peer();
+            call.is_interrupted = !self.session.is_peer() || call.unpinned.is_some();
             self.session.suspended = Some(Suspended::Blocking(call));
         }
         if !forwarded.heard && self.session.silence != Silence::Always {

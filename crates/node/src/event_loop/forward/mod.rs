@@ -26,6 +26,7 @@ mod lane;
 mod local;
 mod naming;
 mod pause;
+mod pin;
 mod relay;
 mod resume;
 mod scan;
@@ -108,6 +109,8 @@ pub(super) struct Upstream {
     used_ms: u64,
     /// The forwarding timeout starts no earlier than this.
     progress_ms: u64,
+    /// A pinned read was put back into the client's input, which has yet to be scheduled.
+    has_pinned: bool,
     /// Membership in the lists of [`Upstreams`].
     touched: bool,
     listed: bool,
@@ -535,7 +538,7 @@ impl Upstream {
     }
 }
 
-fn put_command(out: &mut Vec<u8>, args: Args<'_>) {
+pub(super) fn put_command(out: &mut Vec<u8>, args: Args<'_>) {
     let mut few: [&[u8]; 8] = [&[]; 8];
     match few.get_mut(..args.len()) {
         Some(words) => {

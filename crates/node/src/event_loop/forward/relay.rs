@@ -11,7 +11,7 @@ use super::super::connection::Connection;
 use super::failure::LaneFailure;
 use super::scan::Outcome;
 use super::transaction::take_owed_replies;
-use super::{Expected, Held, ReplyKind, Resume, Split, Target, Upstream};
+use super::{Expected, Held, ReplyKind, Resume, Split, Target, Upstream, pin};
 use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
@@ -115,7 +115,14 @@ impl Upstream {
         if let ReplyKind::Reply(forwarded) = &mut self.expected[0].kind {
             client.answer_queued(take_owed_replies(forwarded.queue.as_deref_mut()));
             let (piece, heard) = (&bytes[..used], forwarded.heard && !client.is_muted);
-            if !self.reply.own.is_empty() || (begins && piece.first() == Some(&b'-')) {
+            let first = self.reply.own.first().or(piece.first().filter(|_| begins)).copied();
+            if first == Some(b'+') && pin::is_expected(forwarded, &client.session) {
+                self.collect(piece, BUFFERED_BYTES_MAX)?;
+                if outcome.is_some() {
+                    self.on_pinned(client).ok_or_else(|| fatal(MALFORMED))?;
+                }
+                return Ok(used);
+            } else if first == Some(b'-') {
                 // An error is buffered first, because it may not be for the client.
                 self.collect(piece, BUFFERED_BYTES_MAX)?;
                 if outcome.is_some() {
@@ -135,7 +142,7 @@ impl Upstream {
         Ok(used)
     }
 
-    fn pop_answered(&mut self) -> Option<Expected> {
+    pub(super) fn pop_answered(&mut self) -> Option<Expected> {
         let expected = self.expected.pop_front()?;
         let lane = &mut self.lanes[expected.lane];
         debug_assert!(
