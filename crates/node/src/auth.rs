@@ -200,20 +200,19 @@ fn is_node_or_may_call(login: &Login, command: &[&[u8]]) -> bool {
     login.is_delegated || call.is_some_and(|(entry, it)| it.user.check(entry, words.args()).is_ok())
 }
 
-/// SESSION USER, with which a restarted follower logs in to ask its leader for the peer port.
+/// SESSION USER, with which a restarted follower gains the right to ask its leader for the peer
+/// port. It is no login, because without `peer-secret` a copy of the data yields the proof.
 pub fn authenticate_node(
     call: &mut NodeCall<'_>,
     name: &[u8],
     offered: &[u8],
 ) -> Result<(), CommandError> {
     let (node, users) = (&call.worker.node, call.worker.node.users());
-    let is_proven = |account: &&Arc<Account>| is_proof_of(node, account, offered);
-    let Some(account) = users.get(name).filter(is_proven) else {
+    if !users.get(name).is_some_and(|account| is_proof_of(node, account, offered)) {
         record_failure(call, name);
         return Err(UNKNOWN_USER);
-    };
-    log_in(call.session, account);
-    call.session.login.is_delegated = true;
+    }
+    call.session.login.is_follower = true;
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 # ruff: noqa: F811
 
 import contextlib
+import hmac
 
 import pytest
 from clusters import caught_up, cluster, node, until  # noqa: F401
@@ -95,6 +96,19 @@ def test_users_from_the_acl_file_can_forward(cluster, tmp_path):
     assert app("SET a v") == OK and "user=app" in admin("CLIENT LIST")
     assert admin("ACL LOAD") == OK and app("SET a v") == OK
     assert admin("ACL DELUSER app") == ":1" and app.gets_closed()
+
+
+def test_a_stored_key_reveals_only_the_peer_port(node):
+    server = node(fsync="always")
+    assert Client(server.port)("ACL SETUSER default >pw") == OK
+    log = b"".join((server.data / name).read_bytes() for name in server.files("wal-"))
+    # The key precedes a flag and the user's rules.
+    key = log[: log.index(b"\0on ")][-32:]
+    client = Client(server.port)
+    assert client("REPLICATION PEER").startswith("-NOAUTH")
+    assert client(f"SESSION USER default {hmac.digest(key, b'', 'sha256').hex()}") == OK
+    assert client("REPLICATION PEER") == f":{server.peer_port}"
+    assert client("GET k").startswith("-NOAUTH")
 
 
 def test_a_full_sync_brings_the_users(node):

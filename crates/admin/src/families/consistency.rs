@@ -187,7 +187,7 @@ const USER: Command<NodeHandler> = Command::new(
         name: "user",
         arity: 4,
         flags: BASE.flags.with(Flags::SKIP_MONITOR).with(Flags::NO_AUTH).with(Flags::ALLOW_BUSY),
-        summary: "Internal: logs a follower in as a stored ACL user.",
+        summary: "Internal: lets a follower ask for the peer port.",
         args: &[
             Arg::required("username", ArgKind::String),
             Arg::required("proof", ArgKind::String),

@@ -32,6 +32,8 @@ pub struct Login {
     pub(crate) password: Option<Box<[u8]>>,
     /// A verified member of the cluster acts for the user.
     pub(crate) is_delegated: bool,
+    /// It has passed SESSION USER, and may run a follower's handshake whatever its user is.
+    pub(crate) is_follower: bool,
     /// An ACL change of this session may be on its way to the leader.
     pub(crate) changes_users: bool,
     /// The node itself sends the commands, so no user's rules apply.
@@ -49,6 +51,7 @@ impl Default for Login {
             unrestricted_at: NEVER,
             password: None,
             is_delegated: false,
+            is_follower: false,
             changes_users: false,
             is_internal: false,
             open_since_ms: 0,

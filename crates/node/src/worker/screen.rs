@@ -42,7 +42,8 @@ impl Worker {
         {
             return Some(flow);
         }
-        if self.must_log_in(session) && !entry.spec.flags.has(Flags::NO_AUTH) {
+        let is_handshake = session.login.is_follower && entry.has(Traits::FOLLOWER_HANDSHAKE);
+        if self.must_log_in(session) && !entry.spec.flags.has(Flags::NO_AUTH) && !is_handshake {
             return Some(self.reject(session, NOAUTH, out));
         }
         if session.is_peer()
@@ -53,7 +54,7 @@ impl Worker {
         if let Some(flow) = self.screen_read_stream(session, entry, args, out) {
             return Some(flow);
         }
-        if let Some(flow) = self.authorize(session, entry, args, out) {
+        if !is_handshake && let Some(flow) = self.authorize(session, entry, args, out) {
             return Some(flow);
         }
         if self.router().awaits_level(entry.spec.level) {
