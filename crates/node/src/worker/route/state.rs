@@ -165,13 +165,17 @@ impl Router<'_> {
     pub fn expect_change_since(&mut self, seen: u64) {
         let others = self.state.changes_seen.unwrap_or(u64::MAX);
         self.state.changes_seen = Some(seen.min(others));
-        self.replica.replication.expect_change();
     }
 
-    /// Whether an awaited change happened after a command decided to wait.
+    /// Requests a wake-up for the commands that wait for a change, and returns whether one has
+    /// happened since they decided to wait.
+    ///
+    /// The loop must already be marked as waiting. Otherwise the report of an older change could
+    /// take the request and wake nobody, and the awaited change would then go unnoticed.
     pub fn has_missed_a_change(&mut self) -> bool {
-        let seen = self.state.changes_seen.take();
-        seen.is_some_and(|seen| seen != self.replica.replication.changes())
+        let Some(seen) = self.state.changes_seen.take() else { return false };
+        self.replica.replication.expect_change();
+        seen != self.replica.replication.changes()
     }
 
     /// Has the current command retried after a short time.
@@ -187,5 +191,23 @@ impl Router<'_> {
 
     pub(in crate::worker) fn take_timed_retry(&mut self) -> bool {
         std::mem::take(&mut self.state.needs_timed_retry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{START_MS, TestNode};
+
+    #[test]
+    fn a_change_that_is_reported_during_the_turn_does_not_take_the_request_for_a_wake_up() {
+        let mut node = TestNode::with_workers(1);
+        let worker = &mut node.workers[0];
+        worker.begin_turn(START_MS);
+        worker.router().expect_change();
+        _ = worker.end_turn();
+        // The worker sends its read barrier itself, and so takes a turn of the peer thread.
+        worker.replica.replication.is_change_expected();
+        assert!(!worker.router().has_missed_a_change());
+        assert!(worker.replica.replication.is_change_expected());
     }
 }
