@@ -23,11 +23,9 @@ const NUMFIELDS: CommandError = CommandError::Other(
     "ERR numfields should be greater than 0 and match the provided number of fields",
 );
 
-pub(super) const COUNTED_FIELDS: Arg = Arg::with_token(
-    "fields",
-    "FIELDS",
-    ArgKind::Block(&[Arg::required("numfields", ArgKind::Integer), FIELDS]),
-);
+pub(super) const FIELD_COUNT: Arg = Arg::required("numfields", ArgKind::Integer);
+pub(super) const COUNTED_FIELDS: Arg =
+    Arg::with_token("fields", "FIELDS", ArgKind::Block(&[FIELD_COUNT, FIELDS]));
 
 /// Parses `FIELDS numfields` at `at`, and returns the indexes of the remaining arguments. Each
 /// field takes `width` arguments, and the fields must end the command.
@@ -91,6 +89,7 @@ pub(super) const HPEXPIRE: Command<DataHandler> = Command::new(
     Spec {
         name: "hpexpire",
         summary: "Sets the time to live of hash fields in milliseconds.",
+        args: &[KEY, Arg::required("milliseconds", ArgKind::Integer), CONDITION, COUNTED_FIELDS],
         conditional: Conditional::comparing(3),
         writes: Writes::ORDERED,
         ..EXPIRES
@@ -102,6 +101,12 @@ pub(super) const HEXPIREAT: Command<DataHandler> = Command::new(
     Spec {
         name: "hexpireat",
         summary: "Makes hash fields expire at a Unix time in seconds.",
+        args: &[
+            KEY,
+            Arg::required("unix-time-seconds", ArgKind::UnixTime),
+            CONDITION,
+            COUNTED_FIELDS,
+        ],
         conditional: Conditional::comparing(3),
         writes: Writes::ORDERED,
         ..EXPIRES
@@ -113,6 +118,12 @@ pub(super) const HPEXPIREAT: Command<DataHandler> = Command::new(
     Spec {
         name: "hpexpireat",
         summary: "Makes hash fields expire at a Unix time in milliseconds.",
+        args: &[
+            KEY,
+            Arg::required("unix-time-milliseconds", ArgKind::UnixTime),
+            CONDITION,
+            COUNTED_FIELDS,
+        ],
         conditional: Conditional::comparing(3),
         writes: Writes::ORDERED,
         ..EXPIRES

@@ -5,7 +5,8 @@ use std::ops::Range;
 use trefoil_store::Kind;
 use trefoil_store::collection::Field;
 
-use super::expire::{COUNTED_FIELDS, fields, moment};
+use super::expire::{COUNTED_FIELDS, FIELD_COUNT, fields, moment};
+use super::write::PAIRS;
 use super::{KEY, about};
 use crate::Writes;
 use crate::call::{Call, DataHandler};
@@ -195,7 +196,7 @@ pub(super) const HSETEX: Command<DataHandler> = Command::new(
                 ArgKind::OneOf(&[Arg::word("fnx", "FNX"), Arg::word("fxx", "FXX")]),
             ),
             EXPIRATION,
-            COUNTED_FIELDS,
+            Arg::with_token("fields", "FIELDS", ArgKind::Block(&[FIELD_COUNT, PAIRS])),
         ],
         conditional: Conditional::WithOptions { first: 2, options: &["fnx", "fxx", "nx", "xx"] },
         ..about(&[KeySpec::one(1, Access::Extend)])

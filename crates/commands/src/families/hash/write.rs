@@ -8,7 +8,7 @@ use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const VALUE: Arg = Arg::required("value", ArgKind::String);
-const PAIRS: Arg = Arg::several("data", ArgKind::Block(&[FIELD, VALUE]));
+pub(super) const PAIRS: Arg = Arg::several("data", ArgKind::Block(&[FIELD, VALUE]));
 
 pub(super) const HSET: Command<DataHandler> = Command::new(
     Spec {

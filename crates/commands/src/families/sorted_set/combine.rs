@@ -50,7 +50,7 @@ impl Aggregate {
 
 const NUMKEYS: Arg = Arg::required("numkeys", ArgKind::Integer);
 const KEYS: Arg = Arg::several("key", ArgKind::Key(0));
-const WEIGHTS: Arg = Arg::optional("weight", "WEIGHTS", ArgKind::Integer);
+const WEIGHTS: Arg = Arg { multiple: true, ..Arg::optional("weight", "WEIGHTS", ArgKind::Integer) };
 const AGGREGATE: Arg = Arg::optional(
     "aggregate",
     "AGGREGATE",
