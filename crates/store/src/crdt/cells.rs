@@ -43,6 +43,12 @@ impl Cells {
         self.tombstones > 0
     }
 
+    /// The cell of a whole string. Only the deadline sorts before it, which saves a search.
+    pub(super) fn string(&self) -> Option<&Cell> {
+        let (place, cell) = self.map.iter().find(|(place, _)| **place != Place::Deadline)?;
+        (*place == Place::string()).then_some(cell)
+    }
+
     /// Estimated heap usage in bytes.
     pub(super) fn memory(&self) -> usize {
         self.bytes

@@ -36,6 +36,7 @@ mod observed;
 mod order;
 mod own_writes;
 pub(crate) mod patch;
+mod place;
 mod progress;
 mod provisional;
 pub(crate) mod restore;
@@ -62,7 +63,7 @@ pub use crate::amount::{Amount, Total};
 pub use crate::ownership::ShardOwnership;
 pub use crate::position;
 use crate::record::DecodeError;
-use crate::types::{ElementEdit, MergeRule};
+use crate::types::ElementEdit;
 use cell::Cell;
 pub use cell::{CellDelta, CellValue, Clocks, Write};
 use cells::{CellMut, Cells};
@@ -82,6 +83,7 @@ pub use kept_deadline::{KeptDeadline, KeptDelta};
 pub(crate) use large_writes::OwnedPut;
 pub use order::Order;
 pub use own_writes::LastWrites;
+pub use place::Place;
 pub use progress::RegionProgress;
 pub use provisional::{
     Basis, KeyHistory, KeyName, Part, Provisional, ProvisionalWrite, Undone, Validity, WriteList,
@@ -95,48 +97,6 @@ pub use terms::Terms;
 pub(crate) use tombstones::Purge;
 pub use tombstones::{Absence, Horizon};
 pub(crate) use usage::StripeMetaGuard;
-
-/// A part of a key that merges independently of the others.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Place {
-    /// When the key expires. It does not make a key exist.
-    Deadline,
-    /// A string (its name is empty), a patch of it, a field, a member, a position in a list.
-    In(Kind, Box<[u8]>),
-    /// A register of a HyperLogLog.
-    Register(u16),
-}
-
-impl Place {
-    /// The place of a whole string.
-    pub(crate) fn string() -> Place {
-        Place::In(Kind::String, Box::default())
-    }
-
-    /// Whether concurrent writes resolve to the bytewise largest value instead of becoming
-    /// siblings.
-    fn merges_by_maximum(&self) -> bool {
-        match self {
-            Place::In(Kind::Other(other), name) => other.merge_rule(name) == MergeRule::Maximum,
-            _ => matches!(self, Place::Register(_)),
-        }
-    }
-
-    pub(crate) fn kind(&self) -> Option<Kind> {
-        match self {
-            Place::Deadline | Place::Register(_) => None,
-            Place::In(kind, _) => Some(*kind),
-        }
-    }
-
-    /// Whether writes after `latest` can safely build on this place.
-    fn is_valid(&self, latest: Hlc) -> bool {
-        match self {
-            Place::In(Kind::List, position) => position::is_valid(position, latest),
-            _ => true,
-        }
-    }
-}
 
 /// The change that one record makes to one key.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -183,7 +183,7 @@ impl DotMap {
     }
 
     pub(super) fn strings(&self) -> &[Write] {
-        self.cells.get(&Place::string()).map_or(&[], |cell| cell.writes())
+        self.cells.string().map_or(&[], |cell| cell.writes())
     }
 
     /// The writes of the key's string, if they conflict with each other or with another type.

@@ -36,7 +36,9 @@ fn len_max(scale: u8) -> u64 {
 }
 
 fn place_at(scale: u8, start: u64, len: u64) -> Place {
-    let name = [&[scale][..], &start.to_be_bytes(), &len.to_be_bytes()].concat();
+    let mut name = [scale; 17];
+    name[1..9].copy_from_slice(&start.to_be_bytes());
+    name[9..].copy_from_slice(&len.to_be_bytes());
     Place::In(Kind::String, name.into())
 }
 
@@ -145,15 +147,24 @@ impl DotMap {
             let first = place_at(scale, bits.start.saturating_sub(len_max(scale)), 0);
             self.cells.range(first..place_at(scale, bits.end(), 0))
         };
-        (0..=SCALE_MAX).flat_map(of_scale).map(|(place, cell)| (place, &**cell))
+        // Most strings have only short patches, and the last one has the largest scale.
+        let largest = match self.cells.keys().next_back() {
+            Some(Place::In(Kind::String, name)) => name.first().map_or(0, |it| SCALE_MAX.min(*it)),
+            _ => SCALE_MAX,
+        };
+        (0..=largest).flat_map(of_scale).map(|(place, cell)| (place, &**cell))
     }
 
     fn base(&self) -> Option<&Cell> {
-        self.cells.get(&Place::string()).map(|cell| &**cell)
+        self.cells.string()
     }
 
     pub(crate) fn has_patches(&self) -> bool {
-        self.patch_cells().next().is_some()
+        match self.cells.keys().next_back() {
+            // Only a type conflict puts other places after those of a string.
+            Some(last) if last.kind() == Some(Kind::String) => last.is_patch(),
+            _ => self.patch_cells().next().is_some(),
+        }
     }
 
     /// Whether the string has increments that no write has reset.
