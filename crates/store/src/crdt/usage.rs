@@ -13,6 +13,9 @@ use crate::sync::{Mutex, MutexGuard, lock};
 /// Longer edits are not deferred, because decoding them later would parse their values under a
 /// stripe lock.
 const DEFERRED_EDIT_BYTES_MAX: usize = 16 << 10;
+/// The limit for the types whose values need no parsing. An edit takes two bytes at least, so a
+/// write can still count the cells that it reserves memory for.
+const DEFERRED_PLAIN_EDIT_BYTES_MAX: usize = 128 << 10;
 
 /// Totals over all stripes, in bytes.
 pub(crate) struct Usage {
@@ -78,6 +81,9 @@ impl StripeMetaGuard<'_> {
     #[inline]
     pub(crate) fn admit(&mut self, key: &[u8], effect: &Effect<'_>) -> Option<bool> {
         let is_suitable = match *effect {
+            Effect::Edit { edits, .. } if edits.kind().registered().is_none() => {
+                edits.bytes().len() <= DEFERRED_PLAIN_EDIT_BYTES_MAX
+            }
             Effect::Edit { edits, .. } => edits.bytes().len() <= DEFERRED_EDIT_BYTES_MAX,
             Effect::PutCollection { content, .. } => {
                 content.elements().len() <= DEFERRED_EDIT_BYTES_MAX

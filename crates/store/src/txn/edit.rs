@@ -159,7 +159,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     }
 
     /// Applies one logged edit.
-    fn replay(&mut self, edit: Edit<'_>) {
+    pub(super) fn replay(&mut self, edit: Edit<'_>) {
         match edit {
             _ if self.kind == Kind::List && self.is_merged() => self.replay_placed(edit),
             _ if self.kind.registered().is_some() => self.replay_element(edit),
@@ -437,7 +437,7 @@ impl<'a> Txn<'a> {
     /// false, and changes nothing, if the key holds another type.
     pub fn edit_as(&mut self, key: &Key<'_>, edits: Edits<'_>) -> bool {
         match Editor::open(self, *key, edits.kind()) {
-            Ok(mut editor) => edits.iter().for_each(|edit| editor.replay(edit)),
+            Ok(editor) => editor.replay_all(edits),
             Err(WrongType) => return false,
         }
         true
@@ -454,7 +454,6 @@ impl<'a> Txn<'a> {
         if found.is_some_and(|(_, entry)| entry.kind() != kind) {
             return;
         }
-        let mut editor = Editor::of_found(self, *key, kind, found);
-        edits.iter().for_each(|edit| editor.replay(edit));
+        Editor::of_found(self, *key, kind, found).replay_all(edits);
     }
 }

@@ -1,14 +1,16 @@
 //! Typed editors for command handlers. Each exposes only the operations of its type: list, hash,
 //! set or sorted set.
 
+use hashbrown::HashTable;
+
 use crate::collection::{
-    Field, LargeCollection, ListView, Placed, Score, ScoredMembers, SortedView, TableView,
+    Field, LargeCollection, ListView, Placed, Ranked, Score, ScoredMembers, SortedView, TableView,
     parse_integer,
 };
 use crate::crdt::Amount;
 use crate::key::Key;
 use crate::kind::Kind;
-use crate::record::Edit;
+use crate::record::{Edit, Edits};
 
 use super::edit::Editor;
 use super::{RecordTooLong, Txn, WrongType};
@@ -24,6 +26,38 @@ impl Editor<'_, '_> {
             edits.for_each(|edit| edit.encode(encoded));
         };
         self.change(|value, _| (true, *value = built), note);
+    }
+
+    /// Applies the edits of a record. Many that create a set or a sorted set build it at once.
+    pub(super) fn replay_all(mut self, edits: Edits<'_>) {
+        const FILLED_BYTES_MIN: usize = if cfg!(test) { 8 } else { 4 << 10 };
+        let is_new = edits.bytes().len() >= FILLED_BYTES_MIN && self.value().is_empty();
+        let hasher = self.txn.keyspace.hasher();
+        let mut hashes = HashTable::new();
+        // Members with equal hashes may be equal, and are then replayed one by one.
+        let mut is_distinct = |member| {
+            let hash = hasher.hash(member);
+            let is_first = hashes.find(hash, |it| *it == hash).is_none();
+            hashes.insert_unique(hash, hash, |it| *it);
+            is_first
+        };
+        let (mut members, mut scored) = (Vec::new(), ScoredMembers::default());
+        let add = |edit| match (self.kind, edit) {
+            (Kind::Set, Edit::Add(member)) => {
+                members.push(member);
+                is_distinct(member)
+            }
+            (Kind::SortedSet, Edit::Score(member, score)) => {
+                scored.push(Ranked { member, score });
+                is_distinct(member)
+            }
+            _ => false,
+        };
+        match (is_new && edits.iter().all(add), self.kind) {
+            (true, Kind::Set) => SetEditor(self).fill(members.into_iter()),
+            (true, _) => SortedSetEditor(self).fill(&scored),
+            (false, _) => edits.iter().for_each(|edit| self.replay(edit)),
+        }
     }
 
     fn assert_is_new(&self) {

@@ -103,7 +103,8 @@ impl DeferredWrites {
         }
         self.by.advance(new.dot);
         let write = self.queue.push(new);
-        if write.has(REPLACES | INCREMENT | DERIVED) {
+        // A new collection often replaces a deleted one, as the result of ZUNIONSTORE does.
+        if write.has(REPLACES | INCREMENT | DERIVED) || write.has(WHOLE) && write.weight() > 1 {
             self.overwritten_bytes += new.key.len() + new.encoded.len();
             if self.overwritten_bytes > OVERWRITTEN_BYTES_MAX {
                 self.thin_out();
