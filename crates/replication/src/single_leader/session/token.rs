@@ -22,6 +22,8 @@ const VERSION: &str = "t1";
 const OF_REGIONS: &str = "t2";
 /// The prefix of a token with a shard.
 const OF_SHARD: &str = "t3";
+/// The most parts between dots.
+const PARTS_MAX: usize = 7;
 /// The origin of a timestamp's entry is this plus the shard. No record has such an origin.
 const STAMP_ORIGIN: u32 = 0xfc00_0000;
 
@@ -84,19 +86,34 @@ impl Token {
     /// Encodes the token as printable text without spaces.
     #[must_use]
     pub fn encode(&self) -> String {
-        let Position { epoch, lsn } = self.position;
-        let ends = self.clock.ends().map(|end| format!("{:x}-{:x}", end.origin.0, end.stamp.0));
-        let ends: Vec<String> = ends.collect();
-        let (version, clock) = match ends.is_empty() {
-            true if let Some(Hlc(stamp @ 1..)) = self.stamp => {
-                (OF_REGIONS, format!(".0.{:x}-{stamp:x}", STAMP_ORIGIN | self.shard.0))
-            }
-            true if self.shard.0 != 0 => (OF_SHARD, format!(".{}", self.shard.0)),
-            true => (VERSION, String::new()),
-            false => (OF_REGIONS, format!(".{:x}.{}", self.region.0, ends.join("_"))),
+        // A node encodes a token for each forwarded batch, and `format!` would cost more than the
+        // commands do.
+        let has_vector = self.clock.ends().len() > 0;
+        let stamp = self.stamp.filter(|stamp| !has_vector && stamp.0 > 0);
+        let version = match self.shard {
+            _ if has_vector || stamp.is_some() => OF_REGIONS,
+            ShardId(0) => VERSION,
+            _ => OF_SHARD,
         };
-        let body = format!("{version}.{}.{epoch}.{lsn}{clock}", self.cluster);
-        format!("{body}.{:08x}", checksum(body.as_bytes()))
+        let mut text = Text(Vec::with_capacity(96 + 26 * self.clock.ends().len()));
+        text.0.extend_from_slice(version.as_bytes());
+        text.put::<16>(b".", (self.cluster.0 >> 64) as u64, 16);
+        text.put::<16>(b"", self.cluster.0 as u64, 16);
+        text.put::<10>(b".", self.position.epoch.0, 1);
+        text.put::<10>(b".", self.position.lsn.0, 1);
+        if version == OF_REGIONS {
+            text.put::<16>(b".", if has_vector { self.region.0.into() } else { 0 }, 1);
+            let stamp =
+                stamp.map(|stamp| Dot { stamp, origin: Origin(STAMP_ORIGIN | self.shard.0) });
+            for (at, end) in self.clock.ends().chain(stamp).enumerate() {
+                text.put::<16>(if at == 0 { b"." } else { b"_" }, end.origin.0.into(), 1);
+                text.put::<16>(b"-", end.stamp.0, 1);
+            }
+        } else if version == OF_SHARD {
+            text.put::<10>(b".", self.shard.0.into(), 1);
+        }
+        text.put::<16>(b".", checksum(&text.0).into(), 8);
+        String::from_utf8(text.0).expect("it is ASCII")
     }
 
     /// Parses a token.
@@ -106,7 +123,8 @@ impl Token {
     /// The text is not a valid token.
     pub fn decode(text: &[u8]) -> Result<Token, TokenError> {
         let text = std::str::from_utf8(text).map_err(|_| TokenError::NotAToken)?;
-        let parts: Vec<&str> = text.split('.').collect();
+        let mut parts = Vec::with_capacity(PARTS_MAX + 1);
+        parts.extend(text.splitn(PARTS_MAX + 1, ['.']));
         let looks_like_one = parts[0].len() >= 2
             && parts[0].starts_with('t')
             && parts[0][1..].bytes().all(|byte| byte.is_ascii_digit());
@@ -152,6 +170,23 @@ impl Token {
         };
         // Re-encoding detects a wrong checksum and any non-canonical spelling of the numbers.
         parsed().filter(|token| token.encode() == text).ok_or(TokenError::Damaged)
+    }
+}
+
+/// The start of an encoded token.
+struct Text(Vec<u8>);
+
+impl Text {
+    /// Appends a separator and a number of at least `width` digits.
+    fn put<const RADIX: u64>(&mut self, separator: &[u8], mut number: u64, width: usize) {
+        let (mut digits, mut len) = ([0; 20], 0);
+        while number > 0 || len < width {
+            len += 1;
+            digits[20 - len] = b"0123456789abcdef"[(number % RADIX) as usize];
+            number /= RADIX;
+        }
+        self.0.extend(separator.first());
+        self.0.extend_from_slice(&digits[20 - len..]);
     }
 }
 
