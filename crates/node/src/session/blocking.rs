@@ -13,11 +13,16 @@ use trefoil_wire::resp::client::encode_command;
 use super::{Restrictions, Session, Suspended};
 use crate::table::{Entry, OwnedArgs, Run};
 
+/// A read that is sent again this soon after its arrival, as after a stale route, is as if the
+/// network had delayed it. Its `$` has no earlier meaning to keep.
+const PROMPT_MS: u64 = 100;
+
 /// A blocking data command, from its arrival to its reply. It is in [`Session::suspended`], or in
 /// its [`super::ForwardedRequest`].
 pub struct BlockingCall {
     timeout: Timeout,
-    /// When its timeout ends, in Unix milliseconds.
+    /// When it arrived and when its timeout ends, in Unix milliseconds.
+    arrived_ms: u64,
     until_ms: u64,
     /// It has waited before, on any node, so only a part of its timeout is left.
     pub(crate) is_interrupted: bool,
@@ -52,7 +57,14 @@ impl BlockingCall {
             (command, starts)
         });
         let (is_interrupted, doubt) = (false, None);
-        Some(Box::new(BlockingCall { timeout, until_ms, is_interrupted, doubt, unpinned }))
+        Some(Box::new(BlockingCall {
+            timeout,
+            arrived_ms: now_ms,
+            until_ms,
+            is_interrupted,
+            doubt,
+            unpinned,
+        }))
     }
 
     /// Pins a read to the `positions` that its target has named, and returns it encoded.
@@ -100,8 +112,10 @@ impl Session {
     }
 
     /// Whether the current command is a read that was interrupted before it was pinned.
-    pub(crate) fn has_lost_start(&mut self) -> bool {
-        self.blocking_call().is_some_and(|call| call.is_interrupted && call.unpinned.is_some())
+    pub(crate) fn has_lost_start(&mut self, now_ms: u64) -> bool {
+        let call =
+            self.blocking_call().filter(|call| call.is_interrupted && call.unpinned.is_some());
+        call.is_some_and(|call| now_ms.abs_diff(call.arrived_ms) > PROMPT_MS)
     }
 
     /// Whether this is a stream whose dialer pins reads.

@@ -103,7 +103,7 @@ impl Worker {
         }
         session.begin_blocking(entry, args, self.now_ms());
         let error = Refusal::UnblockedWithoutStart;
-        session.has_lost_start().then(|| self.reject(session, error.text(), out))
+        session.has_lost_start(self.now_ms()).then(|| self.reject(session, error.text(), out))
     }
 
     /// Parks a command that has blocked after it has `read` the data up to that record.
