@@ -64,7 +64,7 @@ pub(super) fn admit(
     key: &[u8],
     effect: &Effect<'_>,
 ) -> Option<bool> {
-    if keys.is_full() {
+    while keys.is_full() {
         fold_slice(crdt, keys);
     }
     keys.admit(key, effect)
