@@ -128,7 +128,7 @@ impl Threads {
         )?;
         let tasks = LogTasks { replica: Arc::clone(&node.replica), disk: disk.clone(), options };
         let (driver, sync) = log_driver(&tasks, writer, &report, &mailboxes)?;
-        let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
+        let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox))?;
         let log = SharedLog { queue: Arc::clone(&node.replica.log), driver };
         let combiner = Combiner { log, links: thread.shared(), stand_ins };
         let snapshots = {

@@ -56,6 +56,7 @@ fn wait(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let target = target(call);
     let have = count(call, |row| row.applied >= target);
     if have < wanted && !is_over(call, timeout_ms) {
+        call.worker.replica.replication.acks_wanted.fetch_max(target.0, Relaxed);
         return Ok(Flow::Retry);
     }
     end(call)?;

@@ -208,6 +208,12 @@ impl EventLoop {
         timeouts.min().filter(|timeout| *timeout < TICK)
     }
 
+    /// Whether replies wait for the log or for other nodes.
+    #[must_use]
+    pub fn has_held_replies(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     fn has_waiting_messages(&self) -> bool {
         self.side_streams.is_waiting || !self.held_messages.is_empty()
     }

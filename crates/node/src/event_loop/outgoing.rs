@@ -19,7 +19,7 @@ const SUBSCRIBERS_PER_TURN_MIN: usize = 16;
 const DELIVERY_TURNS: usize = 8;
 /// The largest turn whose records a worker sends to other nodes itself. After a larger one, other
 /// clients are likely to be waiting for it.
-const SHIPPED_RECORDS_MAX: usize = 8;
+const SHIPPED_RECORDS_MAX: usize = 64;
 const SHIPPED_BYTES_MAX: usize = 16 << 10;
 
 /// The record that must be committed before a message leaves.

@@ -62,9 +62,14 @@ impl PeersMailbox {
     pub(crate) fn wake(&self) {
         if DEFERRED_WAKE.get().is_some() {
             DEFERRED_WAKE.set(Some(true));
-        } else if !self.is_wake_pending.swap(true, Ordering::SeqCst)
-            && let Err(error) = self.waker.wake()
-        {
+        } else if !self.is_wake_pending.swap(true, Ordering::SeqCst) {
+            self.raise_event();
+        }
+    }
+
+    /// Wakes the peers thread even if a wake-up is pending, because another thread took its event.
+    pub(super) fn raise_event(&self) {
+        if let Err(error) = self.waker.wake() {
             panic!("the peers thread can't be woken: {error}");
         }
     }

@@ -12,6 +12,7 @@
 
 mod dial;
 mod linger;
+mod loan;
 mod mailbox;
 mod socket;
 mod thread;
@@ -38,6 +39,7 @@ use crate::clock::uptime_ms;
 use dial::Dialler;
 pub(crate) use dial::{connect, look_up_peer_port, look_up_peer_port_at_start};
 use linger::LingeringSockets;
+pub(crate) use loan::Loan;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
 pub(crate) use thread::{PeersThread, SharedLinks};
@@ -109,6 +111,15 @@ impl Links {
         self.peers.ship_log_inline(uptime_ms());
         self.write();
         true
+    }
+
+    /// Reads and handles acknowledgements. Returns false if more of a turn is due.
+    fn receive_acks(&mut self) -> bool {
+        let links = self.sockets.len();
+        self.read();
+        let is_done = self.peers.receive_acks_inline(uptime_ms());
+        self.write();
+        is_done && self.sockets.len() == links && !self.sockets.values().any(Socket::has_ended)
     }
 
     /// Sends a due probe without the rest of a turn. Returns false if that has closed a link.

@@ -68,6 +68,10 @@ impl Socket {
         self.readable && self.end.is_none() && self.closes_by.is_none()
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.end.is_some()
+    }
+
     pub(super) fn take_end(&mut self) -> Option<End> {
         self.end.take()
     }

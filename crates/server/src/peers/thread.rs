@@ -11,18 +11,17 @@ use std::time::Duration;
 use mio::{Events, Poll};
 use trefoil_transport::Connector;
 
+use super::loan::{LinkPoll, Loan};
 use super::mailbox::without_waking;
 use super::{Links, MAILBOX, PeersMailbox, PeersParts};
 use crate::clock::uptime_ms;
 use crate::shared_log::SharedLog;
 use crate::stand_in::{Loop, StandIns};
 
-const EVENTS_MAX: usize = 64;
-
 /// The poll and the main loop of the peers thread.
 pub(crate) struct PeersThread {
-    poll: Poll,
-    events: Events,
+    /// Watches [`SharedLinks::poll`] while that can be lent.
+    outer: (Poll, Events),
     shared: SharedLinks,
 }
 
@@ -32,6 +31,7 @@ pub(crate) struct SharedLinks {
     /// `None` while the peers thread is awake and owns the links, and after it has ended.
     asleep: Arc<Mutex<Option<Asleep>>>,
     mailbox: Arc<PeersMailbox>,
+    poll: Arc<LinkPoll>,
 }
 
 struct Asleep {
@@ -48,9 +48,10 @@ impl PeersThread {
         Ok((poll, PeersMailbox::new(waker)))
     }
 
-    pub(crate) fn new(poll: Poll, mailbox: Arc<PeersMailbox>) -> PeersThread {
-        let shared = SharedLinks { asleep: Arc::default(), mailbox };
-        PeersThread { poll, events: Events::with_capacity(EVENTS_MAX), shared }
+    pub(crate) fn new(poll: Poll, mailbox: Arc<PeersMailbox>) -> io::Result<PeersThread> {
+        let (poll, outer) = LinkPoll::new(poll)?;
+        let shared = SharedLinks { asleep: Arc::default(), mailbox, poll: Arc::new(poll) };
+        Ok(PeersThread { outer: (outer, Events::with_capacity(1)), shared })
     }
 
     pub(crate) fn shared(&self) -> SharedLinks {
@@ -59,7 +60,7 @@ impl PeersThread {
 
     /// Creates the links that this thread will serve. This also gives the node its role.
     pub(crate) fn open(&self, parts: PeersParts, connector: Connector) -> io::Result<Box<Links>> {
-        let (registry, mailbox) = (self.poll.registry().try_clone()?, &self.shared.mailbox);
+        let (registry, mailbox) = (self.shared.poll.registry()?, &self.shared.mailbox);
         Ok(Box::new(parts.links(registry, connector, Arc::clone(mailbox))))
     }
 
@@ -88,19 +89,22 @@ impl PeersThread {
 
     /// Shares the links until there is an event or their deadline has passed.
     fn sleep(&mut self, mut links: Box<Links>) -> io::Result<Box<Links>> {
-        loop {
-            let now_ms = uptime_ms();
-            let poll_timeout = links.poll_timeout(now_ms);
-            *self.shared.lock() = Some(Asleep { links, until_ms: after(now_ms, poll_timeout) });
-            let polled = self.poll.poll(&mut self.events, poll_timeout);
-            links = self.shared.lock().take().expect("only this thread takes the links").links;
-            match polled {
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+        let (now_ms, lends) = (uptime_ms(), links.peers.is_batching());
+        let mut timeout = links.poll_timeout(now_ms);
+        let PeersThread { outer: (outer, events), shared } = self;
+        *shared.lock() = Some(Asleep { links, until_ms: after(now_ms, timeout) });
+        shared.poll.set_offered(lends);
+        if lends {
+            match outer.poll(events, timeout.replace(Duration::ZERO)) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 other => other?,
             }
-            links.take_events(&self.events);
-            return Ok(links);
         }
+        shared.poll.wait(timeout, |events| {
+            let mut links = shared.lock().take().expect("only this thread takes the links").links;
+            links.take_events(events);
+            links
+        })
     }
 }
 
@@ -135,9 +139,32 @@ impl SharedLinks {
         self.try_take_turn(Links::send_probe)
     }
 
+    /// Lets a worker wait for acknowledgements itself, if the leader is busy.
+    pub(crate) fn borrow_poll(&self) -> Option<Loan> {
+        self.poll.lend()
+    }
+
+    /// Handles the acknowledgements that have arrived during a loan, and ends it.
+    pub(crate) fn read_acks(&self, loan: Loan) {
+        let mut has_events = false;
+        let is_done = self.try_take_turn(|links| {
+            let is_ready = links.peers.only_ships_log();
+            let take = |events: &Events| {
+                links.take_events(events);
+                has_events = true;
+                events.iter().all(|event| event.token() != MAILBOX)
+            };
+            is_ready && self.poll.try_take(take) == Some(true) && links.receive_acks()
+        });
+        drop(loan);
+        if has_events && !is_done {
+            self.mailbox.raise_event();
+        }
+    }
+
     /// Takes `turn` if the peers thread is asleep. Returns whether the turn has done all the work,
     /// so that the peers thread can stay asleep.
-    fn try_take_turn(&self, turn: fn(&mut Links) -> bool) -> bool {
+    fn try_take_turn(&self, turn: impl FnOnce(&mut Links) -> bool) -> bool {
         let Ok(mut asleep) = self.asleep.try_lock() else { return false };
         let Some(Asleep { links, until_ms }) = &mut *asleep else { return false };
         if !turn(links) {

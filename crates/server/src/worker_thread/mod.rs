@@ -26,6 +26,7 @@ use trefoil_transport::Connector;
 
 use crate::changes::Appenders;
 use crate::combiner::Combiner;
+use crate::peers::Loan;
 use crate::redis_links;
 use crate::stand_in::Loop;
 use editors::Editors;
@@ -67,10 +68,14 @@ impl WorkerThread {
             node: Arc::clone(&node),
             poller,
             events: Vec::new(),
+            loan: None,
         });
         let log = combiner.map(|it| (it.stand_ins.add(move || mailboxes.of(index).wake()), it));
         while !turns.event_loop.is_stopped() {
-            if let (Some(write), Some((stand_in, combiner))) = (turns.begin(log.is_some())?, &log) {
+            if let (Some(write), Some((stand_in, combiner))) =
+                (turns.begin(log.as_ref().map(|it| &it.1))?, &log)
+            {
+                turns.loan = combiner.links.borrow_poll();
                 turns = stand_in.during(turns, || match write {
                     LogWrite::Write => combiner.log.write(),
                     LogWrite::Ship => combiner.run(|| ()),
@@ -92,17 +97,30 @@ struct WorkerLoop {
     /// Only the thread that has the loop takes this lock.
     poller: Arc<Mutex<Poller>>,
     events: Vec<Event>,
+    /// Taken before the records are sent, because a follower may answer before this thread sleeps.
+    loan: Option<Loan>,
 }
 
 impl WorkerLoop {
     /// Sleeps, and takes a turn up to the write to the log.
-    fn begin(&mut self, can_write_log: bool) -> io::Result<Option<LogWrite>> {
-        let WorkerLoop { event_loop, editors, poller, events, .. } = self;
+    fn begin(&mut self, combiner: Option<&Combiner>) -> io::Result<Option<LogWrite>> {
+        let WorkerLoop { event_loop, editors, poller, events, loan, .. } = self;
         let timeout = event_loop.prepare_to_sleep().into_iter().chain(editors.timeout()).min();
-        lock(poller).wait(timeout, events)?;
+        let awaits_ack = event_loop.has_held_replies() && timeout != Some(Duration::ZERO);
+        let links = combiner.filter(|_| awaits_ack).map(|it| &it.links);
+        let loan = loan.take().filter(|_| links.is_some()).or_else(|| links?.borrow_poll());
+        if let Some((links, loan)) = links.zip(loan) {
+            if lock(poller).wait_with(loan.descriptor(), timeout, events)? {
+                links.read_acks(loan);
+                // The acknowledgements have woken this loop's mailbox.
+                lock(poller).wait(Some(Duration::ZERO), events)?;
+            }
+        } else {
+            lock(poller).wait(timeout, events)?;
+        }
         events.drain(..).for_each(|event| event_loop.on_event(event));
         editors.run(event_loop);
-        Ok(event_loop.begin_step(can_write_log))
+        Ok(event_loop.begin_step(combiner.is_some()))
     }
 
     fn end(&mut self) {
@@ -120,7 +138,7 @@ impl Loop for Box<WorkerLoop> {
             if self.event_loop.is_stopped() {
                 break;
             }
-            self.begin(false)?;
+            self.begin(None)?;
         }
         Ok(self)
     }

@@ -2,8 +2,10 @@
 
 use std::any::Any;
 use std::io::{self, ErrorKind};
+use std::os::fd::RawFd;
 use std::time::Duration;
 
+use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll};
 use trefoil_node::event_loop::{Event, Readiness, Socket, TICK, Token, Waker};
 use trefoil_platform::Timer;
@@ -11,6 +13,7 @@ use trefoil_transport::socket::Transport;
 
 const MAILBOX: mio::Token = mio::Token(usize::MAX);
 const TICKER: mio::Token = mio::Token(usize::MAX - 1);
+const BORROWED: mio::Token = mio::Token(usize::MAX - 2);
 /// Marks the tokens of WebSocket clients. An event loop's own tokens never have this bit.
 pub(super) const EDITOR: usize = 1 << (usize::BITS - 1);
 const EVENTS_MAX: usize = 1_024;
@@ -57,6 +60,20 @@ impl Poller {
         Some(transport)
     }
 
+    /// Like [`Poller::wait`], but also ends when `descriptor` is readable. Returns whether it is.
+    pub(super) fn wait_with(
+        &mut self,
+        descriptor: RawFd,
+        timeout: Option<Duration>,
+        out: &mut Vec<Event>,
+    ) -> io::Result<bool> {
+        let source = &mut SourceFd(&descriptor);
+        self.poll.registry().register(source, BORROWED, Interest::READABLE)?;
+        self.wait(timeout, out)?;
+        self.poll.registry().deregister(source)?;
+        Ok(self.events.iter().any(|event| event.token() == BORROWED))
+    }
+
     /// Waits for events and appends them to `out`. A signal ends the wait early.
     pub(super) fn wait(
         &mut self,
@@ -71,6 +88,7 @@ impl Poller {
         out.extend(self.in_memory.drain(..).map(|token| Event::Ready(token, readable)));
         out.extend(self.events.iter().filter_map(|event| match event.token() {
             MAILBOX => Some(Event::Wake),
+            BORROWED => None,
             TICKER => self.ticker.on_event().then_some(Event::Tick),
             mio::Token(token) => {
                 let readiness = Readiness {

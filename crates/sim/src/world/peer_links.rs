@@ -65,10 +65,16 @@ impl PeerLinks {
         self.peers.deadline().into_iter().chain(is_backed_up.then_some(now_ms + 1)).min()
     }
 
-    /// Takes this thread's turn on another thread, if there is only log to ship.
+    /// Takes this thread's turn on another thread, if there is only log to ship. On a busy leader,
+    /// that includes the acknowledgements. Their sockets have also woken this thread, for the rest.
     pub(super) fn ship_log_inline(&mut self, now_ms: u64) {
         if self.peers.only_ships_log() {
-            self.peers.ship_log_inline(now_ms);
+            if self.peers.is_batching() {
+                self.read();
+                self.peers.receive_acks_inline(now_ms);
+            } else {
+                self.peers.ship_log_inline(now_ms);
+            }
             self.write();
         }
     }

@@ -109,6 +109,13 @@ impl FrameReader {
         self.buf.capacity()
     }
 
+    /// Whether the next frame claims to be an acknowledgement or a probe.
+    #[must_use]
+    pub fn has_ack_or_probe(&self) -> bool {
+        let kind = self.unread().get(PREFIX_BYTES);
+        kind.is_some_and(|kind| [Kind::Ack as u8, Kind::Probe as u8].contains(kind))
+    }
+
     /// Decodes the next message, or returns `None` if it is incomplete.
     ///
     /// # Errors

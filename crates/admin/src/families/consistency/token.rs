@@ -64,7 +64,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             session.waive_write_quorum();
         }
         call.depend_on(last);
-        replication.epochs().position(last)
+        replication.position(last)
     } else if let Some(flow) = worker.route_token(session, call.out) {
         return Ok(flow);
     } else {
@@ -85,7 +85,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (region, clock) = (own_region(&node), node.replica.keyspace.clock());
     let last = node.replica.keyspace.sequencer().last_record();
     let is_stamped =
-        position.lsn > Lsn::ZERO && replication.epochs().position(last.lsn).epoch == position.epoch;
+        position.lsn > Lsn::ZERO && replication.position(last.lsn).epoch == position.epoch;
     let stamp = (is_stamped && written.is_none()).then_some(last.hlc);
     let mut token = Token { region, clock, stamp, ..node.token_for(position) }.encode();
     if let Some(Dot { stamp, origin }) = call.session.take_unconfirmed_claim() {
@@ -180,6 +180,7 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// error closes the stream, so none of them runs.
 fn await_other_region(call: &mut NodeCall<'_>, token: &Token) -> Result<Flow, CommandError> {
     let (worker, session) = (&mut *call.worker, &mut *call.session);
+    worker.replica.on_handoff();
     if worker.replica.keyspace.clock().includes(&token.clock)
         || is_planted(Defect::HomeSkipsHandoff)
     {

@@ -119,6 +119,7 @@ impl Upstream {
     pub(super) fn begin_handoff(&mut self, lane: usize, node: &Node) {
         self.lanes[lane].rules = node.replica.home_table().map_or(0, |it| it.generation());
         self.handoff.wanted += 1;
+        node.replica.on_handoff();
         self.lanes[lane].hands_off = true;
         let prefix = b"*3\r\n$7\r\nSESSION\r\n$6\r\nRESUME\r\n";
         self.put(lane, ReplyKind::Own, |out| out.extend_from_slice(prefix));

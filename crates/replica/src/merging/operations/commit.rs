@@ -92,8 +92,8 @@ impl Merging {
 
     /// Whether a client of this node or of a peer may be waiting for the local log.
     #[inline]
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.quorum.is_awaited()
+    pub(crate) fn is_awaited(&self, now_ms: u64) -> bool {
+        self.quorum.is_awaited() || now_ms < self.hands_off_until_ms.load(Relaxed)
     }
 
     /// A counter that changes whenever peers' acknowledgements may have released replies.
@@ -105,6 +105,17 @@ impl Merging {
 }
 
 impl Replica {
+    /// Has the log sent without pacing for a while, because an ordered command's handoff waits
+    /// until another region has it.
+    pub fn on_handoff(&self) {
+        const URGENT_MS: u64 = 1_000;
+        let now_ms = self.control_plane.lease.now_ms();
+        if self.merging.hands_off_until_ms.swap(now_ms.saturating_add(URGENT_MS), Relaxed) <= now_ms
+        {
+            self.host.wake_peers();
+        }
+    }
+
     /// The bound that fencing puts on a conditional command's reply; `None` once `term` is over.
     #[must_use]
     pub fn confirmed(&self, term: Term) -> Option<Lsn> {

@@ -63,6 +63,8 @@ pub struct Merging {
     quorum_core: Mutex<Quorum>,
     /// The quorum core's results, which workers read without a lock.
     pub(super) quorum: Arc<Watermarks>,
+    /// Until this time on the lease's clock, handoffs are likely to wait for the log.
+    pub(super) hands_off_until_ms: AtomicU64,
     /// Write admission while CRDT metadata exceeds `maxmemory`.
     pub(super) pressure: Pressure,
     /// When other members last changed the keys that clients can block on.
@@ -141,6 +143,7 @@ impl Merging {
             merge_locks,
             quorum: quorum.watermarks(),
             quorum_core: Mutex::new(quorum),
+            hands_off_until_ms: AtomicU64::new(0),
             pressure: Pressure::default(),
             queue_changes: QueueChanges::default(),
             redial: Redial::default(),

@@ -157,6 +157,7 @@ impl<D: Disk> Peers<D> {
         replica.log.set_urgent(true);
         replica.outbox.set_wanted(false);
         replica.replication.sync_wanted.store(0, Relaxed);
+        replica.replication.acks_wanted.store(0, Relaxed);
         replica.hide();
         replica.replication.set_remote(None);
         replica.replication.set_followers(Vec::new());

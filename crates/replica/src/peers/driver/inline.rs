@@ -1,14 +1,15 @@
 //! Work that a thread does itself, because waking the thread that owns it would take longer
-//! (ADR 30): another thread ships the log or sends a probe, and a follower's peer thread logs and
-//! applies records.
+//! (ADR 30): another thread ships the log, reads acknowledgements or sends a probe, and a
+//! follower's peer thread logs and applies records.
 
 use trefoil_log::Disk;
+use trefoil_wire::peer::FrameReader;
 
 use super::Peers;
 use crate::single_leader::applier::apply_inline;
 
 /// A follower's peer thread logs and applies no larger backlog.
-const INLINE_BYTES_MAX: usize = 8 << 10;
+const INLINE_BYTES_MAX: usize = 16 << 10;
 
 impl<D: Disk> Peers<D> {
     /// Whether the only work is to send the newest records, and a client may be waiting for that.
@@ -32,6 +33,26 @@ impl<D: Disk> Peers<D> {
         self.publish_durable();
         self.ship_log();
         self.wake_waiting();
+    }
+
+    /// Whether a worker that waits for an acknowledgement should read it. Commit notices are then
+    /// held, so sending them does not delay its reply.
+    #[must_use]
+    pub fn is_batching(&self) -> bool {
+        self.batching.is_on()
+    }
+
+    /// Handles the followers' acknowledgements and probes while [`Peers::only_ships_log`] holds.
+    /// Other messages may need the disk. Returns whether none is left for a [step](Peers::step).
+    pub fn receive_acks_inline(&mut self, now_ms: u64) -> bool {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.read_links(FrameReader::has_ack_or_probe);
+        if self.leader().is_none() || self.change.is_some() {
+            return false;
+        }
+        self.report_followers();
+        self.ship_log_inline(now_ms);
+        self.inbound.values().all(|it| it.reader.unread().is_empty())
     }
 
     /// Sends the probe that reads wait for.

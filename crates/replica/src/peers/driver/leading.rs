@@ -259,8 +259,9 @@ impl<D: Disk> Peers<D> {
     pub(super) fn put_as_leader(&mut self, link: LinkId, message: &Message<'_>) {
         let Some(leading) = self.part.sender() else { return };
         let fence = leading.core.fence();
+        let is_notice = matches!(message, Message::Heartbeat(it) if it.id == Heartbeat::NOTICE);
         if let Some(out) = self.outbound.get_mut(&link) {
-            out.put(&fence, message);
+            out.hold_if(is_notice && self.batching.is_on(), |out| out.put(&fence, message));
         }
     }
 
@@ -317,7 +318,8 @@ impl<D: Disk> Peers<D> {
         let flush = flush || prev.lsn.0 < self.replica.replication.sync_wanted.load(Relaxed);
         let append = Append { prev, commit, clock, flush, runs };
         if let Some(out) = self.outbound.get_mut(&link) {
-            out.put_large(&core.fence(), &Message::Append(append));
+            let may_hold = out.is_spare && !flush && self.batching.is_on();
+            out.hold_if(may_hold, |out| out.put_large(&core.fence(), &Message::Append(append)));
         }
         core.on_streamed(now_ms, link, last, runs.len() as u64, more);
         release_if_large(runs);
@@ -429,7 +431,7 @@ impl<D: Disk> Peers<D> {
         let blocked = self.replica.refuses_writes() || core.is_at_max_loss() || lacks_zone;
         replication.set_admission(blocked, core.is_degraded());
         self.replica.update_write_admission();
-        let is_awaited = self.replica.merging.is_awaited();
+        let is_awaited = self.replica.merging.is_awaited(self.now_ms);
         self.replica
             .log
             .set_urgent(waits || is_awaited || self.replica.control_plane.lease.is_required());
@@ -526,6 +528,9 @@ impl<D: Disk> Peers<D> {
                 fence.sender
             );
             return self.begin_lead(abandoned.next());
+        }
+        if let Message::Ack(ack) = message {
+            self.note_ack_order(link, ack.received.lsn);
         }
         let goes_on = self.knows_all_of(link, fence, message);
         let hidden_fork = self.hidden_fork(fence, message);

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{Lsn, NodeId};
 use trefoil_wire::peer::{Credentials, Fence, FrameReader, Handshaker, Hello, Message, encode};
 
 use crate::peers::compression::Compressor;
@@ -88,6 +88,8 @@ pub struct Outbound {
     bytes: Vec<u8>,
     /// How many of the bytes have been sent.
     sent: usize,
+    /// How many of the last bytes are [held](super::batching).
+    held: usize,
     /// The link closes once these bytes are sent.
     closing: bool,
     /// Whether to compress records and chunks for a follower.
@@ -99,7 +101,13 @@ pub struct Outbound {
     data_end: u64,
     /// The newest record that the follower has been asked to sync.
     pub(super) sync_requested: u64,
+    /// The newest record that the follower has acknowledged, and whether it was released by then.
+    pub(super) acknowledged: Lsn,
+    pub(super) is_spare: bool,
 }
+
+/// More bytes than this are not held, so that the follower can still log them inline.
+const HELD_MAX: usize = 8 << 10;
 
 /// The largest buffer that is kept for reuse.
 const KEPT_MAX: usize = 8 << 20;
@@ -118,7 +126,7 @@ impl Outbound {
     /// The bytes waiting to be sent.
     #[must_use]
     pub fn unsent(&self) -> &[u8] {
-        &self.bytes[self.sent..]
+        &self.bytes[self.sent..self.bytes.len() - self.held]
     }
 
     /// The unsent bytes up to the last records or chunk. Later publications must not starve those.
@@ -131,7 +139,7 @@ impl Outbound {
     /// # Panics
     /// If fewer are buffered.
     pub fn advance(&mut self, bytes: usize) {
-        assert!(bytes <= self.bytes.len() - self.sent, "only queued bytes are sent");
+        assert!(bytes <= self.unsent().len(), "only queued bytes are sent");
         self.sent += bytes;
         if self.sent == self.bytes.len() {
             self.sent = 0;
@@ -151,6 +159,21 @@ impl Outbound {
 
     pub(super) fn close(&mut self) {
         self.closing = true;
+        self.release();
+    }
+
+    /// Lets the held bytes leave.
+    pub(super) fn release(&mut self) {
+        self.held = 0;
+    }
+
+    /// Holds the messages that `put` queues if `may_hold`, until a later one is not held.
+    pub(super) fn hold_if(&mut self, may_hold: bool, put: impl FnOnce(&mut Outbound)) {
+        let first = self.bytes.len() - self.held;
+        put(self);
+        if may_hold && self.bytes.len() - first <= HELD_MAX {
+            self.held = self.bytes.len() - first;
+        }
     }
 
     pub(super) fn handshake(&mut self) -> &mut Vec<u8> {
@@ -162,6 +185,7 @@ impl Outbound {
             let start = self.bytes.len();
             encode(fence, message, &mut self.bytes);
             self.total_bytes += (self.bytes.len() - start) as u64;
+            self.release();
         }
     }
 
@@ -182,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_that_never_empties_stays_small() {
+    fn a_buffer_that_never_empties_stays_small_and_keeps_held_bytes() {
         let mut out = Outbound::default();
         out.handshake().push(0);
         for round in 1..=100 {
@@ -190,5 +214,10 @@ mod tests {
             out.advance(100);
             assert!(out.unsent() == [round] && out.bytes.len() < 300);
         }
+        out.hold_if(true, |out| out.handshake().extend([1, 2]));
+        out.advance(1);
+        assert!(out.unsent().is_empty());
+        out.close();
+        assert_eq!(out.unsent(), [1, 2]);
     }
 }

@@ -7,6 +7,7 @@
 //! Invariants: only the current role's state machine runs; messages wait during a transition; the
 //! role changes only while no command is running.
 
+mod batching;
 mod comparison;
 mod directives;
 mod feature_level;
@@ -136,6 +137,7 @@ pub struct Peers<D: Disk> {
     intact: LogIntegrity,
     subscribers: Subscribers<D>,
     pacing: pacing::Pacing,
+    batching: batching::Batching,
     sources: sources::Sources,
     lookups: Option<Pass<D>>,
     comparison: comparison::Comparison,
@@ -202,6 +204,7 @@ impl<D: Disk> Peers<D> {
             intact,
             subscribers: Subscribers::default(),
             pacing: pacing::Pacing::default(),
+            batching: batching::Batching::default(),
             sources: sources::Sources::default(),
             lookups: None,
             comparison: comparison::Comparison::default(),

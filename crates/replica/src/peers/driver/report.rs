@@ -56,7 +56,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    fn report_followers(&mut self) {
+    pub(super) fn report_followers(&mut self) {
         let is_relay = !matches!(self.part, Part::Leading(_));
         let Some(sender) = self.part.sender() else { return };
         let (mut rows, mut links) = (Vec::new(), Vec::new());

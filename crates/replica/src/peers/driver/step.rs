@@ -22,7 +22,7 @@ impl<D: Disk> Peers<D> {
         if self.change.is_none() {
             self.take_orders();
         }
-        self.read_links();
+        self.read_links(|_| true);
         self.has_few_records_to_log()
     }
 
@@ -48,6 +48,7 @@ impl<D: Disk> Peers<D> {
         self.compare_followers();
         self.pass_on_received(false);
         self.report();
+        self.release_batches();
         self.wake_waiting();
     }
 
@@ -85,6 +86,7 @@ impl<D: Disk> Peers<D> {
             .flatten()
             .chain(self.comparison.due_ms)
             .chain(self.backlog_deadline())
+            .chain(self.batching.deadline())
             .min()
     }
 }

@@ -46,6 +46,10 @@ impl<D: Disk> Default for Subscribers<D> {
 }
 
 impl<D: Disk> Subscribers<D> {
+    pub(super) fn len(&self) -> usize {
+        self.links.len()
+    }
+
     /// The number of links whose last poll reached the end of the log.
     pub(super) fn caught_up(&self) -> usize {
         self.links.values().filter(|it| it.sender.is_caught_up()).count()
@@ -142,7 +146,7 @@ impl<D: Disk> Peers<D> {
         let up_to = sendable(&leading.core, self.replica.log.appended());
         let up_to = merging.limit_to_sync_barrier(&self.replica, up_to);
         let durable = durable(&leading.core, self.now_ms).min(self.replica.log.durable());
-        if merging.is_awaited() {
+        if merging.is_awaited(self.now_ms) {
             self.replica.log.set_urgent(true);
         }
         let settings = &self.replica.settings.replication;

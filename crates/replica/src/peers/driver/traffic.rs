@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::LinkId;
-use trefoil_wire::peer::Message;
+use trefoil_wire::peer::{FrameReader, Message};
 
 use super::link::{Inbound, Outbound};
 use super::{Part, Peers};
@@ -72,18 +72,19 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    pub(super) fn read_links(&mut self) {
+    /// Handles each link's messages, for as long as `may_handle` accepts the next one.
+    pub(super) fn read_links(&mut self, may_handle: fn(&FrameReader) -> bool) {
         let links: Vec<LinkId> = self.inbound.keys().copied().collect();
         for link in links {
-            self.read_link(link);
+            self.read_link(link, may_handle);
         }
     }
 
-    fn read_link(&mut self, link: LinkId) {
+    fn read_link(&mut self, link: LinkId, may_handle: fn(&FrameReader) -> bool) {
         let Some(mut inbound) = self.inbound.remove(&link) else { return };
         let mut alive = self.greet(link, &mut inbound);
         while alive && inbound.handshake.is_none() && self.change.is_none() {
-            if inbound.is_compressed && self.is_full() {
+            if inbound.is_compressed && self.is_full() || !may_handle(&inbound.reader) {
                 break;
             }
             let next = inbound.reader.next_message();

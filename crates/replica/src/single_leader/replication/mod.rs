@@ -14,7 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering, fe
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Identity, Lsn, NodeId, SortedMap};
+use trefoil_clock::{
+    ClusterId, Epoch, EpochEntry, EpochTable, Identity, Lsn, NodeId, Position, SortedMap,
+};
 use trefoil_replication::multi_leader::SKEW_MS_MAX;
 
 use crate::storage::wal::Stop;
@@ -99,6 +101,8 @@ pub struct Replication {
     fresh_at_ms: AtomicU64,
     /// The newest record that a WAITAOF has wanted on the followers' disks.
     pub sync_wanted: AtomicU64,
+    /// The newest record that a WAIT has waited for.
+    pub acks_wanted: AtomicU64,
     /// Replies abandoned because their outcome is unknown.
     pub unknown: AtomicU64,
     /// Lost replies to forwarded commands that were found in a leader's log.
@@ -181,6 +185,7 @@ impl Replication {
             has_leader_time: AtomicBool::new(false),
             fresh_at_ms: AtomicU64::new(0),
             sync_wanted: AtomicU64::new(0),
+            acks_wanted: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             recovered: AtomicU64::new(0),
             resumed_pops: AtomicU64::new(0),
@@ -424,6 +429,12 @@ impl Replication {
         self.state().epochs.clone()
     }
 
+    /// The position of a record of this node's log.
+    #[must_use]
+    pub fn position(&self, lsn: Lsn) -> Position {
+        self.state().epochs.position(lsn)
+    }
+
     /// Set by the peer thread.
     pub fn set_epochs(&self, epochs: EpochTable) {
         self.state().epochs = epochs;
@@ -550,7 +561,7 @@ impl Replication {
     }
 
     /// Takes the wakeup request, after a change.
-    pub(crate) fn is_change_expected(&self) -> bool {
+    pub fn is_change_expected(&self) -> bool {
         fence(Ordering::SeqCst);
         self.expects_change.swap(false, Ordering::Relaxed)
     }
