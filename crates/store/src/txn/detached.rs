@@ -265,11 +265,12 @@ mod tests {
         assert_eq!(records.len(), 4, "the detached work and later writes are one record");
         replay_live(&follower, &mut following, &records);
         assert_eq!(contents(&follower, 0), contents(&keyspace, 0));
-        assert_eq!(follower.memory(), keyspace.memory());
+        assert!(follower.memory() <= keyspace.memory(), "it builds the set with full leaves");
         let mut txn = Txn::several(&expected, &mut following, 0, &mut stripes(&expected));
         txn.edit_set(&after).expect("a set").add(b"and more");
         drop(txn);
         assert_eq!(contents(&expected, 0), contents(&keyspace, 0));
+        assert_eq!(expected.memory(), keyspace.memory());
     }
 
     #[test]
