@@ -18,8 +18,6 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token};
 use trefoil_replica::sync::lock;
 
-use crate::spawn::or_exit;
-
 const EVENTS_MAX: usize = 64;
 
 /// The poll of the links' sockets and the peers thread's mailbox.
@@ -30,6 +28,8 @@ pub(super) struct LinkPoll {
     outer: Registry,
     is_offered: AtomicBool,
     is_lent: AtomicBool,
+    /// False once the system has refused to register the poll again. It is then no longer lent.
+    is_watched: AtomicBool,
 }
 
 impl LinkPoll {
@@ -42,6 +42,7 @@ impl LinkPoll {
             outer: outer.registry().try_clone()?,
             is_offered: AtomicBool::new(false),
             is_lent: AtomicBool::new(false),
+            is_watched: AtomicBool::new(true),
         };
         this.watch()?;
         Ok((this, outer))
@@ -49,6 +50,11 @@ impl LinkPoll {
 
     fn watch(&self) -> io::Result<()> {
         self.outer.register(&mut SourceFd(&self.descriptor), Token(0), Interest::READABLE)
+    }
+
+    /// Whether the outer poll reports the events, except during a loan.
+    pub(super) fn is_watched(&self) -> bool {
+        self.is_watched.load(Ordering::Relaxed)
     }
 
     pub(super) fn registry(&self) -> io::Result<Registry> {
@@ -87,7 +93,8 @@ impl LinkPoll {
         if !self.is_offered.load(Ordering::Relaxed) || self.is_lent.swap(true, Ordering::Acquire) {
             return None;
         }
-        or_exit(self.outer.deregister(&mut SourceFd(&self.descriptor)));
+        // After a failure, the peers thread is merely woken too.
+        _ = self.outer.deregister(&mut SourceFd(&self.descriptor));
         Some(Loan(Arc::clone(self)))
     }
 }
@@ -105,7 +112,9 @@ impl Loan {
 impl Drop for Loan {
     fn drop(&mut self) {
         // This also reports the events that are left.
-        or_exit(self.0.watch());
-        self.0.is_lent.store(false, Ordering::Release);
+        match self.0.watch() {
+            Ok(()) => self.0.is_lent.store(false, Ordering::Release),
+            Err(_) => self.0.is_watched.store(false, Ordering::Relaxed),
+        }
     }
 }

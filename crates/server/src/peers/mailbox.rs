@@ -74,6 +74,10 @@ impl PeersMailbox {
         }
     }
 
+    pub(super) fn is_wake_pending(&self) -> bool {
+        self.is_wake_pending.load(Ordering::Relaxed)
+    }
+
     /// Reports that the log or the applier has advanced.
     pub(crate) fn on_progress(&self) {
         // Pairs with the fence in `set_interested`: either this thread sees the flag, or the peers

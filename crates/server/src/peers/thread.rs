@@ -76,6 +76,8 @@ impl PeersThread {
         loop {
             links = self.sleep(links)?;
             if self.shared.mailbox.rearm() {
+                links.peers.end_batching();
+                links.write();
                 return Ok(());
             }
             if links.receive() {
@@ -89,13 +91,16 @@ impl PeersThread {
 
     /// Shares the links until there is an event or their deadline has passed.
     fn sleep(&mut self, mut links: Box<Links>) -> io::Result<Box<Links>> {
-        let (now_ms, lends) = (uptime_ms(), links.peers.is_batching());
+        let (now_ms, lends) =
+            (uptime_ms(), links.peers.lends_links() && self.shared.poll.is_watched());
         let mut timeout = links.poll_timeout(now_ms);
         let PeersThread { outer: (outer, events), shared } = self;
         *shared.lock() = Some(Asleep { links, until_ms: after(now_ms, timeout) });
-        shared.poll.set_offered(lends);
         if lends {
-            match outer.poll(events, timeout.replace(Duration::ZERO)) {
+            shared.poll.set_offered(true);
+            let polled = outer.poll(events, timeout.replace(Duration::ZERO));
+            shared.poll.set_offered(false);
+            match polled {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 other => other?,
             }
@@ -144,11 +149,16 @@ impl SharedLinks {
         self.poll.lend()
     }
 
+    /// Whether the peers thread has been called. It does not notice that during a loan.
+    pub(crate) fn is_woken(&self) -> bool {
+        self.mailbox.is_wake_pending()
+    }
+
     /// Handles the acknowledgements that have arrived during a loan, and ends it.
     pub(crate) fn read_acks(&self, loan: Loan) {
         let mut has_events = false;
         let is_done = self.try_take_turn(|links| {
-            let is_ready = links.peers.only_ships_log();
+            let is_ready = links.peers.lends_links() && links.peers.only_ships_log();
             let take = |events: &Events| {
                 links.take_events(events);
                 has_events = true;
@@ -156,6 +166,10 @@ impl SharedLinks {
             };
             is_ready && self.poll.try_take(take) == Some(true) && links.receive_acks()
         });
+        if !is_done {
+            // Another loan would take the events from the peers thread again.
+            self.poll.set_offered(false);
+        }
         drop(loan);
         if has_events && !is_done {
             self.mailbox.raise_event();

@@ -75,12 +75,15 @@ impl WorkerThread {
             if let (Some(write), Some((stand_in, combiner))) =
                 (turns.begin(log.as_ref().map(|it| &it.1))?, &log)
             {
-                turns.loan = combiner.links.borrow_poll();
+                if !matches!(write, LogWrite::Write) {
+                    turns.loan = combiner.links.borrow_poll();
+                }
                 turns = stand_in.during(turns, || match write {
                     LogWrite::Write => combiner.log.write(),
                     LogWrite::Ship => combiner.run(|| ()),
                     LogWrite::ShipWithBarrier => combiner.run(|| node.post.wake_peers()),
                 });
+                turns.loan.take_if(|_| combiner.links.is_woken());
             }
             turns.end();
         }

@@ -68,7 +68,10 @@ impl Poller {
         out: &mut Vec<Event>,
     ) -> io::Result<bool> {
         let source = &mut SourceFd(&descriptor);
-        self.poll.registry().register(source, BORROWED, Interest::READABLE)?;
+        if self.poll.registry().register(source, BORROWED, Interest::READABLE).is_err() {
+            // The system is out of watches. The descriptor's owner reads it at its next timeout.
+            return self.wait(timeout, out).map(|()| false);
+        }
         self.wait(timeout, out)?;
         self.poll.registry().deregister(source)?;
         Ok(self.events.iter().any(|event| event.token() == BORROWED))

@@ -69,7 +69,7 @@ impl PeerLinks {
     /// that includes the acknowledgements. Their sockets have also woken this thread, for the rest.
     pub(super) fn ship_log_inline(&mut self, now_ms: u64) {
         if self.peers.only_ships_log() {
-            if self.peers.is_batching() {
+            if self.peers.lends_links() {
                 self.read();
                 self.peers.receive_acks_inline(now_ms);
             } else {

@@ -109,11 +109,11 @@ impl FrameReader {
         self.buf.capacity()
     }
 
-    /// Whether the next frame claims to be an acknowledgement or a probe.
+    /// The kind and the fence that the next frame claims to have. Nothing is verified.
     #[must_use]
-    pub fn has_ack_or_probe(&self) -> bool {
-        let kind = self.unread().get(PREFIX_BYTES);
-        kind.is_some_and(|kind| [Kind::Ack as u8, Kind::Probe as u8].contains(kind))
+    pub fn peek(&self) -> Option<(Kind, Fence)> {
+        let (&kind, rest) = self.unread().get(PREFIX_BYTES..)?.split_first()?;
+        Some((Kind::from_byte(kind)?, Input::new(rest).fence()?))
     }
 
     /// Decodes the next message, or returns `None` if it is incomplete.

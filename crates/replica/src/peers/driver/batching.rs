@@ -13,7 +13,7 @@ use trefoil_clock::Lsn;
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{Acks, Leader, LinkId};
 
-use super::Peers;
+use super::{Outbound, Peers};
 
 /// A millisecond with this many new records adds one to the score.
 const BUSY_RECORDS: u64 = 2;
@@ -81,6 +81,11 @@ impl<D: Disk> Peers<D> {
                 out.release();
             }
         }
+    }
+
+    /// Lets all held messages leave, before the node stops.
+    pub fn end_batching(&mut self) {
+        self.outbound.values_mut().for_each(Outbound::release);
     }
 
     /// Lets the held messages leave once they are due.

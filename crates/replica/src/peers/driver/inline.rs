@@ -3,7 +3,8 @@
 //! follower's peer thread logs and applies records.
 
 use trefoil_log::Disk;
-use trefoil_wire::peer::FrameReader;
+use trefoil_replication::single_leader::Leader;
+use trefoil_wire::peer::Kind;
 
 use super::Peers;
 use crate::single_leader::applier::apply_inline;
@@ -37,16 +38,23 @@ impl<D: Disk> Peers<D> {
 
     /// Whether a worker that waits for an acknowledgement should read it. Commit notices are then
     /// held, so sending them does not delay its reply.
+    ///
+    /// The worker must not wait for the disk, as an acknowledgement could make it do on a new
+    /// leader, or on one that saves its own electable set.
     #[must_use]
-    pub fn is_batching(&self) -> bool {
-        self.batching.is_on()
+    pub fn lends_links(&self) -> bool {
+        self.batching.is_on() && self.is_managed() && self.leader().is_some_and(Leader::is_settled)
     }
 
-    /// Handles the followers' acknowledgements and probes while [`Peers::only_ships_log`] holds.
-    /// Other messages may need the disk. Returns whether none is left for a [step](Peers::step).
+    /// Handles the acknowledgements and probes of this epoch, while [`Peers::lends_links`] and
+    /// [`Peers::only_ships_log`] hold. Returns whether no message is left for a
+    /// [step](Peers::step).
     pub fn receive_acks_inline(&mut self, now_ms: u64) -> bool {
         self.now_ms = self.now_ms.max(now_ms);
-        self.read_links(FrameReader::has_ack_or_probe);
+        let epoch = self.leader().map(Leader::epoch);
+        self.read_links(&|reader| {
+            matches!(reader.peek(), Some((Kind::Ack | Kind::Probe, it)) if Some(it.epoch) == epoch)
+        });
         if self.leader().is_none() || self.change.is_some() {
             return false;
         }

@@ -22,7 +22,7 @@ impl<D: Disk> Peers<D> {
         if self.change.is_none() {
             self.take_orders();
         }
-        self.read_links(|_| true);
+        self.read_links(&|_| true);
         self.has_few_records_to_log()
     }
 

@@ -73,14 +73,14 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Handles each link's messages, for as long as `may_handle` accepts the next one.
-    pub(super) fn read_links(&mut self, may_handle: fn(&FrameReader) -> bool) {
+    pub(super) fn read_links(&mut self, may_handle: &impl Fn(&FrameReader) -> bool) {
         let links: Vec<LinkId> = self.inbound.keys().copied().collect();
         for link in links {
             self.read_link(link, may_handle);
         }
     }
 
-    fn read_link(&mut self, link: LinkId, may_handle: fn(&FrameReader) -> bool) {
+    fn read_link(&mut self, link: LinkId, may_handle: &impl Fn(&FrameReader) -> bool) {
         let Some(mut inbound) = self.inbound.remove(&link) else { return };
         let mut alive = self.greet(link, &mut inbound);
         while alive && inbound.handshake.is_none() && self.change.is_none() {
