@@ -97,8 +97,7 @@ pub fn authenticate_request(
 /// Whether the user may run a command without arguments. `name` is spelled as in ACL rules.
 #[must_use]
 pub fn may_run(account: &Account, name: &str) -> bool {
-    let mut words = OwnedArgs::default();
-    name.split('|').for_each(|word| words.push(&[word.as_bytes()]));
+    let words = OwnedArgs::of(name.split('|'));
     let entry = TABLE.resolve(words.args()).filter(|entry| entry.full_name == name);
     entry.is_some_and(|entry| account.user.check(entry, words.args()).is_ok())
 }
@@ -154,8 +153,7 @@ fn screen_call(
     words: &[&[u8]],
     check: impl FnOnce(&Caller, &Entry, Args<'_>) -> Result<(), String>,
 ) -> Result<(), CommandError> {
-    let mut owned = OwnedArgs::default();
-    words.iter().for_each(|word| owned.push(&[word]));
+    let owned = OwnedArgs::of(words);
     let args = owned.args();
     let entry = TABLE.meaning(Names::Original, args.name());
     let entry =
@@ -192,8 +190,7 @@ pub(crate) fn may_publish(login: &Login, kind: Kind, channel: &[u8]) -> bool {
 }
 
 fn is_node_or_may_call(login: &Login, command: &[&[u8]]) -> bool {
-    let mut words = OwnedArgs::default();
-    command.iter().for_each(|word| words.push(&[word]));
+    let words = OwnedArgs::of(command);
     // `rename-command` does not apply between nodes.
     let entry = TABLE.entries().iter().find(|it| it.full_name.as_bytes() == command[0]);
     let call = entry.zip(login.account.as_ref());

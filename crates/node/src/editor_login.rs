@@ -41,8 +41,7 @@ impl EditorLogin {
     }
 
     fn may_run(&self, words: &[&[u8]]) -> bool {
-        let mut call = OwnedArgs::default();
-        words.iter().for_each(|word| call.push(&[word]));
+        let call = OwnedArgs::of(words);
         let entry = TABLE.find_for(Names::Gateway, call.args());
         entry.is_some_and(|entry| self.account.user.check(entry, call.args()).is_ok())
     }

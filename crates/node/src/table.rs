@@ -360,6 +360,12 @@ pub struct OwnedArgs {
 }
 
 impl OwnedArgs {
+    pub(crate) fn of(words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
+        let mut owned = OwnedArgs::default();
+        words.into_iter().for_each(|word| owned.push(&[word.as_ref()]));
+        owned
+    }
+
     /// Borrows the arguments.
     #[must_use]
     pub fn args(&self) -> Args<'_> {

@@ -137,8 +137,7 @@ impl User {
 
     /// The selectors that allow such a command.
     pub(crate) fn selectors_for(&self, name: &str) -> Vec<&Selector> {
-        let mut call = OwnedArgs::default();
-        name.split('|').for_each(|word| call.push(&[word.as_bytes()]));
+        let call = OwnedArgs::of(name.split('|'));
         let args = call.args();
         let entry = TABLE.meaning(Names::Original, args.name());
         let entry = entry.and_then(|it| if args.len() > 1 { it.within(args) } else { Some(it) });

@@ -51,11 +51,7 @@ impl BlockingCall {
         let timeout = timeout.filter(|_| matches!(entry.run, Run::Data(..)))?;
         let until_ms = timeout.millis.map_or(u64::MAX, |millis| now_ms.saturating_add(millis));
         let starts = relative_starts(&entry.spec, args);
-        let unpinned = (!starts.is_empty()).then(|| {
-            let mut command = OwnedArgs::default();
-            args.iter().for_each(|arg| command.push(&[arg]));
-            (command, starts)
-        });
+        let unpinned = (!starts.is_empty()).then(|| (OwnedArgs::of(args.iter()), starts));
         let (is_interrupted, doubt) = (false, None);
         Some(Box::new(BlockingCall {
             timeout,

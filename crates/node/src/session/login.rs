@@ -115,8 +115,7 @@ impl Login {
     /// Whether the user, as of the last refresh, may read the changes feed and XADD to a key.
     #[must_use]
     pub fn may_feed_stream(&self, key: &[u8]) -> bool {
-        let mut call = OwnedArgs::default();
-        [b"xadd", key, b"*", b"key", b""].into_iter().for_each(|word| call.push(&[word]));
+        let call = OwnedArgs::of([b"xadd", key, b"*", b"key", b""]);
         let xadd = TABLE.meaning(Names::Original, b"xadd");
         self.may_run("changes|read")
             && (self.unrestricted_at != NEVER

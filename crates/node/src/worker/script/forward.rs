@@ -141,8 +141,7 @@ pub(super) fn escape_refusal(session: &Session, error: CommandError) -> CommandE
 
 /// Any client can claim to be a peer, so that claim alone must not let it load code.
 fn may_attach(session: &Session) -> bool {
-    let mut load = OwnedArgs::default();
-    ["script", "load", ""].iter().for_each(|word| load.push(&[word.as_bytes()]));
+    let load = OwnedArgs::of(["script", "load", ""]);
     let entry = TABLE.find_for(session.names, load.args()).and_then(|it| it.within(load.args()));
     let may_load = entry.is_some_and(|entry| session.login.allows(entry, load.args()));
     session.is_peer() && (session.login.is_delegated || may_load)
