@@ -165,7 +165,7 @@ impl Shipper {
 
     /// The newest segment and all later ones start at or after this position.
     pub(super) fn log_from(&self) -> Position {
-        let archived = || self.context.replica.replication.epochs().position(self.archived);
+        let archived = || self.context.replica.replication.position(self.archived);
         self.previous.map_or_else(archived, |segment| segment.after)
     }
 
@@ -207,7 +207,7 @@ impl Shipper {
             }
         }
         if self.claimed() < Some(self.archived) && self.is_current() {
-            let position = context.replica.replication.epochs().position(self.archived);
+            let position = context.replica.replication.position(self.archived);
             let hlc = fingerprint::timestamp(&context.replica, self.archived).map(|hlc| hlc.0);
             if !self.announce(position, hlc, None, Vec::new())? {
                 return Ok(Shipped::Overtaken);

@@ -162,7 +162,7 @@ impl NodeCall<'_> {
         if outcome.provisional.iter().any(|it| validity(it) != Validity::Valid) {
             return Err(CommandError::Other("ERR its home was deposed"));
         }
-        let mut token = node.token_for(node.replica.replication.epochs().position(lookup.end));
+        let mut token = node.token_for(node.replica.replication.position(lookup.end));
         let mut end = lookup.end;
         if node.topology().merges() {
             // Another region merges this far before it releases the replies.

@@ -239,7 +239,7 @@ impl Export {
         let count = read_full_at(&files.snapshot, &mut bytes, files.offset)
             .inspect_err(|_| replica.suspect_file(&files.snapshot_name))?;
         if count == 0 {
-            let position = replica.replication.epochs().position(self.end);
+            let position = replica.replication.position(self.end);
             // The snapshot's timestamp may be that of a record that a failover has removed.
             let hlc =
                 crate::export::fingerprint::timestamp(replica, self.end).unwrap_or(files.last_hlc);
@@ -282,7 +282,7 @@ impl Export {
         Some(ExportFiles {
             snapshot,
             snapshot_name: name,
-            snapshot_end: replica.replication.epochs().position(footer.end.lsn),
+            snapshot_end: replica.replication.position(footer.end.lsn),
             offset: 0,
             keys: footer.records,
             opened_ms: self.used_ms,

@@ -90,7 +90,7 @@ impl Replica {
     fn downtimes_up_to(&self, log: u32, position: Position) -> impl Iterator<Item = Downtime> {
         let cluster = fold_id(self.replication.cluster().0);
         let is_in_history = move |first: Position| {
-            log == self.log_id() && self.replication.epochs().position(first.lsn) == first
+            log == self.log_id() && self.replication.position(first.lsn) == first
         };
         self.downtimes(log).into_iter().filter(move |it| {
             it.cluster == cluster

@@ -130,9 +130,8 @@ impl Cluster {
         let state = |host: Host| {
             let node = self.world.machines[host].node()?;
             let last = node.replica.keyspace.sequencer().last_lsn();
-            (node.replica.log.appended() == last && !has_foreign_keys(node)).then(|| {
-                (node.replica.replication.epochs().position(last), digest(&node.replica.keyspace))
-            })
+            (node.replica.log.appended() == last && !has_foreign_keys(node))
+                .then(|| (node.replica.replication.position(last), digest(&node.replica.keyspace)))
         };
         let mut hosts = self.active_hosts().filter(|host| self.plan.witness != Some(*host));
         hosts.find(|&host| state(host).is_none() || state(host) != state(self.leader_near(host)))

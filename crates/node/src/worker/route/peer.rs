@@ -122,7 +122,7 @@ impl Worker {
         let text = match committed {
             Lsn::ZERO => format!("{NOT_DONE} this node is no longer the leader"),
             last => {
-                let position: Position = replication.epochs().position(last);
+                let position: Position = replication.position(last);
                 let token = Token::new(replication.cluster(), position);
                 let cause = cause.map(|cause| format!(" {cause}")).unwrap_or_default();
                 format!("{NOT_DONE} {}{cause}", token.encode())

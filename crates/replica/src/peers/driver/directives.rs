@@ -178,7 +178,7 @@ impl<D: Disk> Peers<D> {
 
     /// Declines a granted epoch.
     pub(super) fn refuse_grant(&mut self, epoch: Epoch) {
-        let end = self.replica.replication.epochs().position(self.log_end());
+        let end = self.replica.replication.position(self.log_end());
         self.replica.control_plane.proposals.resign(Resigned {
             epoch,
             end,
@@ -198,7 +198,7 @@ impl<D: Disk> Peers<D> {
         let taken_in = match &self.part {
             Part::Following(following) => following.core.end(),
             Part::Idle | Part::Leading(_) | Part::Recovering(_) => {
-                replication.epochs().position(self.replica.keyspace.sequencer().last_lsn())
+                replication.position(self.replica.keyspace.sequencer().last_lsn())
             }
         };
         let is_logged = logged >= taken_in.lsn;
@@ -348,7 +348,7 @@ impl<D: Disk> Peers<D> {
             return;
         }
         let (epoch, end) =
-            (self.replica.replication.epoch(), self.replica.replication.epochs().position(last));
+            (self.replica.replication.epoch(), self.replica.replication.position(last));
         // All writes are committed, so their pending replies may still be sent.
         let parted = match self.replica.topology().merges() {
             false => last,

@@ -405,7 +405,7 @@ impl<D: Disk> Peers<D> {
                 replica.hide();
                 let shown = replica.replication.take_shown();
                 if shown > Lsn::ZERO {
-                    let seen = replica.replication.epochs().position(shown);
+                    let seen = replica.replication.position(shown);
                     replica.sessions.on_data_replaced(seen);
                 }
                 Peers::<D>::publish_role(replica, Role::Loading);

@@ -85,7 +85,7 @@ impl Operator {
             node.replica
                 .replication
                 .is_ready()
-                .then(|| node.replica.replication.epochs().position(node.replica.log.appended()))
+                .then(|| node.replica.replication.position(node.replica.log.appended()))
         };
         let survivor =
             *old.iter().max_by_key(|host| end(host)).expect("a disaster leaves a node with data");

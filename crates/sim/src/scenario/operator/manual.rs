@@ -85,9 +85,8 @@ impl Operator {
         let (mut end, mut best) = reports.into_iter().max()?;
         if end.lsn == Lsn::ZERO && cluster.checker.promises.keeps_commits {
             // Promoting an empty node would create a new cluster, so any other history is better.
-            let end_of = |node: &Node| {
-                node.replica.replication.epochs().position(node.replica.log.appended())
-            };
+            let end_of =
+                |node: &Node| node.replica.replication.position(node.replica.log.appended());
             let ends = nodes.iter().map(|node| end_of(node)).zip(hosts.iter().copied());
             (end, best) = ends.max().filter(|_| hosts.len() == cluster.plan.nodes)?;
         }
