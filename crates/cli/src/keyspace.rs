@@ -39,12 +39,18 @@ enum KeyspaceCommand {
 }
 
 const EXAMPLES: &str = "\
-Policies:
+Policies for durability and consistency:
   fsync          always (sync before replying), everysec or no
   acks           followers to wait for: async (none), semi-sync:K, cross-zone (one in another zone),
                  or sync (all in-sync followers)
   ack-level      received, flushed (on the follower's disk) or applied (visible to its readers)
   on-lost-acks   with too few followers: block (refuse writes) or degrade (keep fewer copies)
+  r, w           read and write quorums: 1 to 8, quorum, local_quorum or all
+  sloppy         yes lets other nodes stand in for unreachable replicas
+  ordered-writes the writes that run on a primary in leaderless mode: conditional, all, or auto
+                 (all, if the quorums are majorities or local_quorum)
+
+Policies for failovers and the replication factor:
   failover       automatic, or manual (an operator starts each failover)
   failover-timeout
                  milliseconds of silence after which a leader is replaced, 500 to 60000; alter it
@@ -52,10 +58,6 @@ Policies:
   leader-zones   the zones that may have a leader, preferred first and separated by commas, or any;
                  alter it on its own
   max-loss       records that an automatic failover may lose with acks=async, or any for no limit
-  r, w           read and write quorums: 1 to 8, quorum, local_quorum or all
-  sloppy         yes lets other nodes stand in for unreachable replicas
-  ordered-writes the writes that run on a primary in leaderless mode: conditional, all, or auto
-                 (all, if the quorums are majorities or local_quorum)
   n              replicas of each key in leaderless mode, 2 to 8; alter it on its own
 
 Examples:

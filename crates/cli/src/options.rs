@@ -72,6 +72,7 @@ pub(crate) enum Command {
     /// per line) and CONFIG GET and SET use the same names. So do environment variables:
     /// TREFOIL_DATA_DIR sets `data-dir`, and TREFOIL_CONFIG names the file. The command line
     /// overrides the environment, which overrides the file.
+    ///
     /// Once the node is listening, it prints `ready` and its addresses on standard output.
     #[command(
         override_usage = "trefoil server [--config FILE] [--NAME VALUE]...",

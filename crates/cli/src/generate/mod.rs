@@ -1,5 +1,6 @@
 //! `trefoil generate`: completions and documentation derived from the command line definition.
 
+mod covered;
 mod man;
 mod reference;
 

@@ -1,10 +1,12 @@
 //! Renders the command line definition as docs/cli.md.
 //!
 //! The server's parameters are in docs/configuration.md. The connection options appear once, and
-//! so do the options that a command's subcommands share.
+//! so do the options that a command's subcommands share. Passages that a guide has too become a
+//! link to it.
 
 use clap::{Arg, Args as _, Command};
 
+use super::covered::Covered;
 use crate::target::Target;
 
 const INTRODUCTION: &str = "\
@@ -12,9 +14,9 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated: cargo run -q -- generate cli-reference > docs/cli.md -->
 
-The `trefoil` program is both the server and all of its tools. `trefoil --version` prints its version, and `--help` after any command prints the text on this page.
+The `trefoil` program is both the server and all of its tools. `trefoil --version` prints its version, and `--help` after any command prints the text on this page, with more examples.
 Without a command, it starts one node on 127.0.0.1:6379 that keeps its data in `./trefoil-data`. `trefoil redis.conf` and `trefoil --port 7000` are short for `trefoil server` with those arguments.
-A command with required arguments has a usage line that shows them.
+Arguments are listed in their order: `<NAME>` is required, and `[NAME]` is optional. A command with required options has a usage line that shows them.
 
 ## Commands
 ";
@@ -37,11 +39,7 @@ const SHARED: &str = "
 |---|---|---|
 | `TREFOIL_` and a parameter's name, such as `TREFOIL_DATA_DIR` | `server`, `witness`, `proxy`, `memcached` | [Sets the parameter](deployment.md#environment-variables). |
 | `TREFOIL_CONFIG` | The same commands, and `healthcheck` | The default for `--config`. |
-| `TREFOIL_HTTP` | `healthcheck` | The default for `--http`. |
-| `TREFOIL_PORT` | Commands with [connection options](#connection-options) | The default for `--port`. |
-| `TREFOIL_USERNAME` | Commands with connection options | The default for `--user`. |
-| `TREFOIL_PASSWORD`, or else `REDISCLI_AUTH` | Commands with connection options | The default for `--password`. |
-| `TREFOIL_PASSWORD_FILE` | The same commands | The default for `--password-file`, if no password is set. |
+| `TREFOIL_PORT`, `TREFOIL_USERNAME`, `TREFOIL_PASSWORD` or else `REDISCLI_AUTH`, `TREFOIL_PASSWORD_FILE` | Commands that connect to a cluster | Defaults for the [connection options](#connection-options). |
 | `AWS_*`, `GOOGLE_*`, `AZURE_*` | `server`, `backup`, `cluster replace-shard` | Credentials and endpoints for [backups](backup.md) in object storage. |
 | `NOTIFY_SOCKET` | `server`, `witness`, `proxy`, `memcached` | Set by systemd. With the `supervised` parameter, the process reports its state there. |
 | `SSL_CERT_FILE`, `SSL_CERT_DIR` | Commands with `--tls` | On Linux, replace the system's CAs. |
@@ -121,13 +119,25 @@ fn section(
     (parent, shared): (&str, &[&Arg]),
 ) -> String {
     let mut text = format!("\n{heading} `{}`\n", full_name(command));
-    if let Some(about) = command.get_long_about().or(command.get_about()) {
-        text.push_str(&paragraphs(&sentence(&about.to_string())));
+    let about = command.get_long_about().or(command.get_about());
+    let notes = command.get_after_long_help().or(command.get_after_help());
+    let help = [
+        about.map(|it| sentence(&it.to_string())).unwrap_or_default(),
+        notes.map(ToString::to_string).unwrap_or_default(),
+    ];
+    let covered = Covered::of(full_name(command));
+    let [about, notes] = match covered {
+        Some(covered) => covered.remove_from(help),
+        None => help,
+    };
+    text.push_str(&paragraphs(&about));
+    if let Some(covered) = covered {
+        text.push_str(&format!("\nSee {}.\n", covered.guide));
     }
     let usage = command.clone().render_usage().to_string();
     let forms: Vec<&str> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
-    let bare = usage.replace(full_name(command), "");
-    if bare.split_whitespace().any(|it| !["Usage:", "[OPTIONS]", "<COMMAND>"].contains(&it)) {
+    // The list of arguments already shows the positional ones.
+    if usage.contains("--") {
         text.push_str(&code_block(&forms));
     }
 
@@ -150,9 +160,7 @@ fn section(
         links.push_str("* [Parameters](configuration.md), as `--NAME VALUE`\n");
     }
     text.push_str(&argument_lists(&own, &links));
-    if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
-        text.push_str(&paragraphs(&notes.to_string()));
-    }
+    text.push_str(&paragraphs(&notes));
     let subcommands: Vec<String> = command.get_subcommands().map(link).collect();
     if !subcommands.is_empty() {
         text.push_str(&format!("\nSubcommands: {}.\n", subcommands.join(", ")));
@@ -213,7 +221,7 @@ fn item(argument: &Arg) -> String {
             .iter()
             .map(|it| format!("`{}`", it.get_name()))
             .collect();
-        if !values.is_empty() {
+        if !values.is_empty() && !argument.is_hide_possible_values_set() {
             description.push_str(&format!(" One of {}.", values.join(", ")));
         }
         if let Some(value) = argument.get_default_values().first() {

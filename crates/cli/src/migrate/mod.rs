@@ -34,7 +34,7 @@ const EXAMPLES: &str = "Examples:
   trefoil migrate --from old-1:6379 --to new-1:6379              copy, and keep following
   trefoil migrate --from old-1:6379 --to new-1:6379 --cutover    switch to the new cluster
 
-Each of them is safe to interrupt and to repeat. The connection options apply to both clusters.
+Each step is safe to interrupt and to repeat. The connection options apply to both clusters.
 If the source is Redis or Valkey, stop its writers before the cutover.";
 
 /// The options of `trefoil migrate`.
