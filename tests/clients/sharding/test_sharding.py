@@ -237,6 +237,22 @@ def test_a_session_token_covers_writes_in_any_shard(cluster):
             token = reader.execute_command("SESSION", "TOKEN")
 
 
+@pytest.mark.parametrize("shards", [(0, 1), (1, 0)])
+def test_a_followers_pipeline_reaches_all_shards_at_once(cluster, shards):
+    first, second = (cluster.key_in(shard) for shard in shards)
+    client, paused = forwarding(cluster.follower(0)), cluster.leader(shards[0])
+    connection, observer = client.connection, cluster.leader(shards[1]).one()
+    paused.ask("CLIENT", "PAUSE", 60_000, "WRITE")
+    try:
+        connection.send_packed_command(connection.pack_commands([("INCR", key) for key in (first, second) * 2]))
+        until(lambda: observer.get(second) == b"2", "the commands behind the paused one")
+    finally:
+        paused.ask("CLIENT", "UNPAUSE")
+    assert [connection.read_response() for _ in range(4)] == [1, 1, 2, 2]
+    client.execute_command("CONSISTENCY", "SESSION")
+    assert [client.get(first), client.get(second)] == [b"2", b"2"]
+
+
 def test_a_cached_key_of_another_shard_is_invalidated(cluster):
     key, client = cluster.key_in(2), forwarding(cluster.leader(0))
     listener = cluster.leader(0).one(protocol=2)

@@ -162,6 +162,11 @@ impl Session {
         self.freshness.as_ref()?.watched_partitions.filter(|_| self.is_watching())
     }
 
+    /// Whether the connection has chosen a level with CONSISTENCY.
+    pub(crate) fn has_own_consistency(&self) -> bool {
+        self.freshness.as_ref().is_some_and(|freshness| freshness.consistency.is_some())
+    }
+
     /// The level that the connection or `default-consistency` has set.
     fn chosen_consistency(&self, settings: &Settings) -> Option<Consistency> {
         let chosen = self.freshness.as_ref().and_then(|freshness| freshness.consistency);

@@ -4,7 +4,7 @@
 //! never run again; neither is an earlier command of its lane, which could then see that change.
 //! [`super::inquiry`] comes first, and usually leaves no command in doubt.
 
-use trefoil_clock::{NodeId, Position, Shards};
+use trefoil_clock::{NodeId, Position};
 use trefoil_wire::refusal::{Code, ErrorReply, Outage, Refusal};
 use trefoil_wire::resp::Parser;
 
@@ -14,7 +14,6 @@ use super::frames::Frames;
 use super::idle::resume_idle_pop;
 use super::transaction::take_owed_replies;
 use super::{Expected, Incoming, ReplyKind, Resume, Split, Target, Upstream, naming};
-use crate::fan_out::ScatterGather;
 use crate::node::Node;
 use crate::session::transaction::Queue;
 use crate::session::{ForwardedRequest, Session, Silence, Suspended, unknown_instead_of};
@@ -61,7 +60,7 @@ pub(super) enum Stage {
 
 /// How an unsettled command is resolved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Disposition {
+pub(super) enum Disposition {
     /// The command is retried.
     Again,
     /// The client is told that it may have run.
@@ -71,7 +70,7 @@ enum Disposition {
 }
 
 /// Resolves commands in request order, given each one's stage and whether it may change data.
-fn dispositions(commands: &[(Stage, bool)], tries_again: bool) -> Vec<Disposition> {
+pub(super) fn dispositions(commands: &[(Stage, bool)], tries_again: bool) -> Vec<Disposition> {
     let is_unknown = |&(stage, writes): &(Stage, bool)| writes && stage != Stage::NotRun;
     // Only the commands after the last unknown one can run again.
     let again_from = commands.iter().rposition(is_unknown).map_or(0, |last| last + 1);
@@ -92,7 +91,7 @@ impl LaneFailure {
     }
 
     /// The error for a command whose last attempt has not run, and that is not retried.
-    fn error(&self, forwarded: &ForwardedRequest, node: &Node) -> ErrorReply {
+    pub(super) fn error(&self, forwarded: &ForwardedRequest, node: &Node) -> ErrorReply {
         let mut error = self.refusal(forwarded);
         if forwarded.queue.is_some() {
             error = error.aborting_transaction();
@@ -118,7 +117,7 @@ impl LaneFailure {
     }
 
     /// The error for a write that may have run.
-    fn doubt(&self, forwarded: &ForwardedRequest) -> ErrorReply {
+    pub(super) fn doubt(&self, forwarded: &ForwardedRequest) -> ErrorReply {
         let cause = match self {
             _ if forwarded.may_have_run => "a former leader may have received it",
             LaneFailure::Resolved { is_complete: true, .. } => "this command's reply is not logged",
@@ -155,7 +154,7 @@ impl LaneFailure {
         }
     }
 
-    fn is_cutover(&self) -> bool {
+    pub(super) fn is_cutover(&self) -> bool {
         matches!(self, LaneFailure::Cutover(..))
     }
 
@@ -276,79 +275,6 @@ impl Upstream {
         }
         (self.held, self.blocked, self.since_position_request) = (None, None, 0);
         commands
-    }
-
-    /// Other lanes have later commands, so the failed lane's can't go back into the client's input.
-    /// They keep their places, and a session on this node routes them again.
-    fn reroute(
-        &mut self,
-        at: usize,
-        failure: &LaneFailure,
-        tries_again: bool,
-        session: &mut Session,
-        node: &Node,
-    ) -> Resolution {
-        let stage = |expected: &Expected| match &expected.kind {
-            ReplyKind::Reply(forwarded) if expected.lane == at => {
-                Some((self.stage(expected, failure), forwarded.writes))
-            }
-            _ => None,
-        };
-        let stages: Vec<_> = self.expected.iter().filter_map(stage).collect();
-        let failed = self.reset_lane(at, session);
-        let mut dispositions =
-            dispositions(&stages, tries_again && failed.target != Target::Rerouted).into_iter();
-        self.lanes[at].target = Target::Rerouted;
-        self.is_draining = true;
-        let mut unknown = 0;
-        for expected in std::mem::take(&mut self.expected) {
-            if expected.lane != at || matches!(expected.kind, ReplyKind::Lost(_)) {
-                self.expected.push_back(expected);
-                continue;
-            }
-            let ReplyKind::Reply(forwarded) = expected.kind else { continue };
-            let disposition = dispositions.next();
-            unknown += u64::from(disposition == Some(Disposition::Unknown));
-            if disposition == Some(Disposition::Again) {
-                self.set_context(at, session, Shards::NONE);
-                self.put(at, ReplyKind::Reply(forwarded), |out| {
-                    out.extend_from_slice(failed.bytes(&expected.range));
-                });
-            } else if forwarded.heard {
-                let error = if disposition == Some(Disposition::Failed) {
-                    failure.error(&forwarded, node)
-                } else {
-                    failure.doubt(&forwarded)
-                };
-                self.expected.push_back(Expected { kind: ReplyKind::Lost(error), ..expected });
-            }
-        }
-        Resolution { unknown, again: false }
-    }
-
-    /// Sends the oldest part of a split command again, through a session on this node, because its
-    /// keys or its leader have moved. Returns false if that part cannot be repeated by itself.
-    fn reroute_part(&mut self, at: usize, failure: &LaneFailure, session: &mut Session) -> bool {
-        let part = self.expected.iter().position(|it| matches!(it.kind, ReplyKind::Part));
-        let Some(part) = part.filter(|&part| self.expected[part].lane == at) else { return false };
-        let is_routable = |it: &ScatterGather| it.is_by_key() || it.awaited_shard().is_some();
-        // The whole read is routed again, so that a fenced node can return it to its proxy.
-        let is_read = self.split.as_ref().is_some_and(|split| !split.forwarded.writes);
-        if self.lanes[at].target == Target::Rerouted
-            || (failure.is_cutover() && is_read)
-            || self.stage(&self.expected[part], failure) != Stage::NotRun
-            || !self.split.as_ref().is_some_and(|split| is_routable(&split.gather))
-        {
-            return false;
-        }
-        let command = self.reset_lane(at, session).bytes(&self.expected[part].range).to_vec();
-        self.lanes[at].target = Target::Rerouted;
-        let mut later = std::mem::take(&mut self.expected);
-        later.retain(|expected| expected.lane != at);
-        self.set_context(at, session, Shards::NONE);
-        self.put(at, ReplyKind::Part, |out| out.extend_from_slice(&command));
-        self.expected.append(&mut later);
-        true
     }
 }
 

@@ -95,6 +95,8 @@ pub(super) struct Lane {
     pub(super) context: Context,
     /// The leader has been asked whether it has the writes that the session has observed.
     pub(super) has_resumed: bool,
+    /// It reroutes commands that were meant for this follower's leader.
+    pub(super) replaces_leader: bool,
     /// Its target is a home or a [`Target::Primary`], and its batches have a causal handoff.
     pub(super) hands_off: bool,
     /// The generation of the rules at its last handoff.
@@ -151,6 +153,7 @@ impl Lane {
             stream: None,
             context,
             has_resumed: false,
+            replaces_leader: false,
             hands_off: false,
             rules: 0,
             gaps: VecDeque::new(),
@@ -175,7 +178,9 @@ impl Lane {
 
     /// Whether replies are held back until the target's token has advanced the session.
     pub(super) fn reports_position(&self) -> bool {
-        self.hands_off || matches!(self.target, Target::Leader | Target::Follower)
+        self.hands_off
+            || self.replaces_leader
+            || matches!(self.target, Target::Leader | Target::Follower)
     }
 
     /// Ends the last command with an argument that [`Lane::fill_gaps`] supplies.

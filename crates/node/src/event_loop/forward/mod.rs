@@ -8,7 +8,8 @@
 //! * Nothing is sent before the target has accepted the stream, and a command that was not sent
 //!   whole has not run.
 //! * The leader's replies are held back until a `SESSION TOKEN` after them has advanced the
-//!   session. So are a home's, until this region has merged what that token covers.
+//!   session. So are a home's, until this region has merged what that token covers. No command of
+//!   another lane comes between them and their token.
 //! * No command runs after one that failed to set its context, such as its database.
 //! * A command is kept until its reply is released to the client.
 
@@ -28,6 +29,7 @@ mod naming;
 mod pause;
 mod pin;
 mod relay;
+mod reroute;
 mod resume;
 mod scan;
 mod transaction;
@@ -361,12 +363,15 @@ impl Upstream {
     ) {
         forwarded.waiting_prefix =
             home_waits::waiting_prefix(session, args, &forwarded, node).map(Box::new);
-        // Earlier replies must not be held back for as long as a command blocks.
-        if self.since_position_request >= BATCH_MAX || forwarded.is_timeout_exempt {
-            self.ask_position();
-        }
         let target = Target::of(&forwarded, session, node);
         let lane = self.lane_to(forwarded.to, target, session);
+        // Earlier replies must not be held back for as long as a command blocks.
+        if self.since_position_request >= BATCH_MAX
+            || forwarded.is_timeout_exempt
+            || self.expected.back().is_some_and(|last| last.lane != lane)
+        {
+            self.ask_position();
+        }
         if session.needs_leader() && session.is_running(RouteClass::Watch) {
             self.watch_lane = Some(lane);
         }
@@ -419,12 +424,18 @@ impl Upstream {
     /// Has the leader refuse the commands that follow if it lacks writes that the session has
     /// observed.
     fn resume_on_leader(&mut self, lane: usize, session: &Session, node: &Node) {
-        if self.lanes[lane].target != Target::Leader
-            || session.consistency(&node.replica.settings) != Consistency::Session
-            || session.is_running(RouteClass::FindsReplicas)
+        if self.lanes[lane].target == Target::Leader
+            && !session.is_running(RouteClass::FindsReplicas)
             // A session that has lost writes must be able to start again.
-            || self.resume.is_some()
+            && self.resume.is_none()
         {
+            self.put_tokens(lane, session, node);
+        }
+    }
+
+    /// Tells the lane's session which writes the client has observed.
+    fn put_tokens(&mut self, lane: usize, session: &Session, node: &Node) {
+        if session.consistency(&node.replica.settings) != Consistency::Session {
             return;
         }
         let is_first = !std::mem::replace(&mut self.lanes[lane].has_resumed, true);

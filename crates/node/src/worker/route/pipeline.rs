@@ -1,5 +1,4 @@
-//! Lets a leaderless node, a shard's leader or a proxy have one client's pipeline in flight on
-//! several nodes.
+//! Lets a node or a proxy have one client's pipeline in flight on several shards or partitions.
 //!
 //! A session normally uses one node at a time. For plain commands on keys it only keeps each shard
 //! on one node; see [`crate::session::Routes`].
@@ -68,7 +67,10 @@ impl Router<'_> {
             || session.routes().is_sequential;
         let shards: Shards =
             entry.key_indexes(args).map(|at| shard_of_slot(slot_of(args.get(at)))).collect();
-        let fans_out = self.replica.replication.is_leading() || self.node.topology().is_proxy();
+        // If a follower loses its leader, a session with the default level reroutes the reads.
+        let fans_out = self.replica.replication.is_leading()
+            || self.node.topology().is_proxy()
+            || !(session.is_peer() || session.has_own_consistency());
         (is_plain && !is_ordered && !shards.is_empty() && fans_out).then_some(shards)
     }
 
@@ -125,7 +127,7 @@ impl Router<'_> {
             .slots()
             .endpoints
             .get(&table.own)
-            .filter(|endpoint| endpoint.node == self.node.id);
+            .filter(|it| it.node == self.node.id && self.replica.replication.is_leading());
         endpoint.filter(|_| self.executor.slots().serves_keys(command.entry, command.args)).cloned()
     }
 

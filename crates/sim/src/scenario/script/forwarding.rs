@@ -23,26 +23,34 @@ const SCRIPTS: [&str; 2] =
 /// A client that knows every reply in advance, because only it uses its keys.
 struct Counter {
     connection: Connection,
-    key: String,
-    count: i64,
+    /// Its keys and their values. With several, a pipeline spans shards.
+    counts: Vec<(String, i64)>,
     expected: VecDeque<Value>,
 }
 
 impl Counter {
+    fn total(&self) -> i64 {
+        self.counts.iter().map(|(_, count)| count).sum()
+    }
+
     fn send(&mut self, rng: &mut Rng) {
-        let (key, mut commands) = (&self.key, Vec::new());
+        let mut commands = Vec::new();
         let simple = |text: &str| Value::Simple(text.into());
         for _ in 0..rng.one_of([1, 1, 3, 8]) {
-            let kind = rng.below(8);
-            self.count += i64::from(kind > 2 || self.count == 0);
-            let (number, text) =
-                (Value::Integer(self.count), Value::Bulk(self.count.to_string().into()));
+            // Only plain commands are in flight on several shards at once.
+            let (at, kind) = match self.counts.len() {
+                1 => (0, rng.below(8)),
+                keys => (rng.below(keys as u64) as usize, rng.one_of([0, 0, 1, 5, 5, 5])),
+            };
+            let (key, count) = &mut self.counts[at];
+            *count += i64::from(kind > 2 || *count == 0);
+            let (number, text) = (Value::Integer(*count), Value::Bulk(count.to_string().into()));
             let steps = match kind {
-                _ if self.count == 1 && kind <= 2 => vec![(format!("SET {key} 1"), simple("OK"))],
+                _ if *count == 1 && kind <= 2 => vec![(format!("SET {key} 1"), simple("OK"))],
                 0 => vec![(format!("GET {key}"), text)],
                 1 => vec![(format!("SETNX {key} 0"), Value::Integer(0))],
                 2 => vec![
-                    (format!("RPUSH {key}:jobs {}", self.count), Value::Integer(1)),
+                    (format!("RPUSH {key}:jobs {count}"), Value::Integer(1)),
                     (
                         format!("BLPOP {key}:jobs 0"),
                         Value::Array(vec![Value::Bulk(format!("{key}:jobs").into()), text]),
@@ -72,7 +80,10 @@ impl Counter {
             if Some(&reply) != expected.as_ref() {
                 let text =
                     if let Value::Error(text) = &reply { &text[..] } else { b"" }.escape_ascii();
-                return Err(format!("{} expected {expected:?}, got {reply:?} {text}", self.key));
+                return Err(format!(
+                    "{:?}: expected {expected:?}, got {reply:?} {text}",
+                    self.counts
+                ));
             }
         }
         Ok(())
@@ -144,10 +155,13 @@ fn count_through_a_fault(
     // With shards, the fourth node and its followers forward between shards.
     let hosts = 0..if topology == Topology::Sharded { 6 } else { 3 };
     let hosts: Vec<Host> = hosts.filter(|host| *host != leader).collect();
+    let keys = |number: usize| match topology {
+        Topology::Sharded if number >= 5 => (0..6).map(|at| format!("{number}:{at}")).collect(),
+        _ => vec![format!("{{{number}}}")],
+    };
     let counter = |number: usize| Counter {
         connection: Connection::open(&script.cluster.world.network, hosts[number % hosts.len()], 0),
-        key: format!("{{{number}}}"),
-        count: 0,
+        counts: keys(number).into_iter().map(|key| (key, 0)).collect(),
         expected: VecDeque::new(),
     };
     let mut counters: Vec<Counter> = (0..10).map(counter).collect();
@@ -159,10 +173,10 @@ fn count_through_a_fault(
         _ => (0..60).for_each(|_| _ = script.cluster.world.network.lock().reset_any()),
     }
     // Every client must get on, through the failover and after it.
-    let before: Vec<i64> = counters.iter().map(|counter| counter.count).collect();
+    let before: Vec<i64> = counters.iter().map(Counter::total).collect();
     for round in 0.. {
         script.count(&mut counters, &mut rng, 20)?;
-        if counters.iter().zip(&before).all(|(counter, before)| counter.count > before + 20) {
+        if counters.iter().zip(&before).all(|(counter, before)| counter.total() > before + 20) {
             break;
         }
         assert!(round < 400, "a client is stuck: {:#?}", script.logged);
