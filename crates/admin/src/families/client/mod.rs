@@ -153,7 +153,7 @@ fn help(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             "LIST [<option> <value> [<option> <value> [...]]]",
             "    List all connections, or those that match the filters.",
             "NO-EVICT (ON|OFF)",
-            "    No effect: connections are never evicted.",
+            "    With ON, this connection is not closed to free memory or admit others.",
             "NO-TOUCH (ON|OFF)",
             "    With ON, this connection's reads do not update LRU or LFU data.",
             "PAUSE <milliseconds> [WRITE|ALL]",

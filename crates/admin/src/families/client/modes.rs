@@ -79,7 +79,7 @@ pub(super) const NO_EVICT: Command<NodeHandler> = Command::new(
         arity: 3,
         flags: ADMIN.with(Flags::ALLOW_BUSY),
         since: "7.0.0",
-        summary: "Accepted for compatibility; connections are never evicted.",
+        summary: "Exempts the connection from client eviction.",
         args: ON_OR_OFF,
         ..SUBCOMMAND
     },
