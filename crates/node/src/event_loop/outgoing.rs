@@ -278,6 +278,7 @@ impl EventLoop {
         if connection.closing || !connection.session.deliver(delivery, &mut connection.out) {
             return;
         }
+        connection.upstream.iter_mut().for_each(|upstream| upstream.on_message());
         let holders = connection.session.write_quorum_of_all();
         if let Some(gate) = gate.filter(|it| !it.is_released || holders.is_some()) {
             connection.wait_for_message(position, gate.lsn, holders);

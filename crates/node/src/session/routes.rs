@@ -117,6 +117,12 @@ impl Session {
         self.is_peer() || self.routes.as_ref().is_some_and(|it| it.has_remote_writes)
     }
 
+    /// Whether it routes the commands of another session on this node again, after a failure.
+    #[must_use]
+    pub fn is_rerouting(&self) -> bool {
+        !self.is_peer() && self.routes.as_ref().is_some_and(|routes| routes.is_sequential)
+    }
+
     /// Whether the commands in flight, or else the last forwarded one, have left its zone.
     pub(crate) fn leaves_zone(&self) -> bool {
         self.routes.as_ref().is_some_and(|routes| routes.leaves_zone)

@@ -195,15 +195,11 @@ const CHANNELS: &[(ChannelUse, &str)] = &[
 ];
 
 const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
-    (
-        AclExemption::Peer,
-        "session|token session|resume session|shards session|reads session|idle session|sync \
-         multi",
-    ),
+    (AclExemption::Peer, "session|shards session|reads session|idle session|sync multi"),
     (
         AclExemption::Stream,
-        "session|author session|outcome inspect|activity inspect|conflicts inspect|key \
-         inspect|memory inspect|name inspect|scan inspect|value",
+        "session|token session|resume session|author session|outcome inspect|activity \
+         inspect|conflicts inspect|key inspect|memory inspect|name inspect|scan inspect|value",
     ),
     (AclExemption::PeerOrDelegated, "session|routing"),
     (AclExemption::SlotAppender, "changes|slot"),

@@ -40,7 +40,7 @@ pub(super) const TOKEN: Command<NodeHandler> = Command::new(
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
         summary: "Returns the session's position as a token for SESSION RESUME.",
         traits: Traits::PROXY_ASKS_LEADER.with(Traits::STREAM_PROTOCOL),
-        acl_exemption: AclExemption::Peer,
+        acl_exemption: AclExemption::Stream,
         on_proxy: Availability::Yes,
         ..BASE
     },
@@ -116,7 +116,7 @@ pub(super) const RESUME: Command<NodeHandler> = Command::new(
         summary: "Resumes a session from a token.",
         args: &[Arg::required("token", ArgKind::String)],
         traits: Traits::SETS_STREAM_CONTEXT.with(Traits::STREAM_PROTOCOL),
-        acl_exemption: AclExemption::Peer,
+        acl_exemption: AclExemption::Stream,
         on_proxy: Availability::Yes,
         ..BASE
     },
@@ -226,6 +226,12 @@ fn check_for_follower(
         != (node.replica.replication.cluster(), node.replica.sharding.shard())
     {
         // The follower is joining this log, which resets its sessions.
+        return Ok(Flow::Continue);
+    }
+    if session.is_rerouting() && !node.replica.replication.is_leading() {
+        // The position comes from this node. The next leader checks it before it runs a command.
+        let node = Arc::clone(node);
+        session.resume(&node, worker.follower(), token.position);
         return Ok(Flow::Continue);
     }
     match worker.router().verify_position(session, token.position) {

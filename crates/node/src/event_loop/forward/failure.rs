@@ -376,12 +376,13 @@ impl Connection {
     }
 
     /// Removes the unsettled replies from the output, and restores the database that they have
-    /// changed.
+    /// changed. A subscriber that would silently lose a message with them is disconnected.
     pub(super) fn take_back_replies(&mut self, upstream: &mut Upstream) {
         let held = upstream.held.take();
         self.uncount_replies(held.as_ref().map_or(0, |held| held.replies));
+        let drops_message = held.as_ref().is_some_and(|held| held.precede_message);
         match held.map(|held| held.start).or(upstream.reply.begun_at) {
-            Some(start) if self.out.sent() > start => self.abort(),
+            Some(start) if self.out.sent() > start || drops_message => self.abort(),
             Some(start) => self.discard_output(start),
             None => {}
         }
@@ -559,7 +560,8 @@ mod tests {
         let start = connection.out.position();
         connection.out.extend(b"+first\r\n+second\r\n");
         (0..3).for_each(|_| connection.count_reply());
-        let held = Some(super::super::Held { from: start, start, replies: 2 });
+        let held =
+            Some(super::super::Held { from: start, start, replies: 2, precede_message: false });
         (connection, Upstream { held, ..Upstream::default() })
     }
 
@@ -573,6 +575,14 @@ mod tests {
             1
         );
         assert!(!connection.closing);
+    }
+
+    #[test]
+    fn a_subscriber_is_closed_instead_of_losing_a_message_behind_held_replies() {
+        let (mut connection, mut upstream) = with_held_replies();
+        upstream.on_message();
+        connection.take_back_replies(&mut upstream);
+        assert!(connection.aborted);
     }
 
     #[test]

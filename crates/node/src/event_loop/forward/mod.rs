@@ -184,6 +184,8 @@ struct Held {
     start: u64,
     /// Their number.
     replies: u32,
+    /// A pub/sub message follows them, so they cannot be taken back.
+    precede_message: bool,
 }
 
 /// Queues a command to be sent at the end of the turn. Returns true if the client must be added to
@@ -246,6 +248,12 @@ impl Upstream {
         self.held.is_some() || self.reply.begun_at.is_some()
     }
 
+    /// Notes that a pub/sub message was appended to the client's output.
+    #[inline]
+    pub(super) fn on_message(&mut self) {
+        self.held.iter_mut().for_each(|held| held.precede_message = true);
+    }
+
     /// The buffer for pushes, while the client's output ends in the middle of a reply.
     pub(super) fn after_reply(&mut self) -> Option<&mut ReplyBuf> {
         self.reply.begun_at.map(|_| &mut self.reply.pushes)
@@ -266,7 +274,11 @@ impl Upstream {
 
     /// Updates the session's window. A full window makes later commands wait on this node.
     fn report(&mut self, session: &mut Session) {
-        self.is_draining &= !self.expected.is_empty();
+        if self.is_draining && self.expected.is_empty() {
+            self.is_draining = false;
+            // A rerouted write may have reached this follower's leader after its last token.
+            session.probe_again();
+        }
         let is_full = self.blocked.is_some()
             || self.split.is_some()
             || (self.resume.is_some() && !self.expected.is_empty())

@@ -366,7 +366,9 @@ impl Upstream {
         }
         client.count_reply();
         if self.lanes[self.expected[0].lane].reports_position() {
-            self.held.get_or_insert(Held { from, start, replies: 0 }).replies += 1;
+            self.held
+                .get_or_insert(Held { from, start, replies: 0, precede_message: false })
+                .replies += 1;
         }
     }
 }

@@ -67,11 +67,19 @@ impl Router<'_> {
             || session.routes().is_sequential;
         let shards: Shards =
             entry.key_indexes(args).map(|at| shard_of_slot(slot_of(args.get(at)))).collect();
-        // If a follower loses its leader, a session with the default level reroutes the reads.
         let fans_out = self.replica.replication.is_leading()
             || self.node.topology().is_proxy()
-            || !(session.is_peer() || session.has_own_consistency());
+            || self.follower_fans_out(session);
         (is_plain && !is_ordered && !shards.is_empty() && fans_out).then_some(shards)
+    }
+
+    /// Whether a shard's follower spreads the session's pipeline. Its leader then serves the reads,
+    /// and after a failure a session with default settings does. Both must suit the client.
+    fn follower_fans_out(&self, session: &Session) -> bool {
+        self.executor.is_following()
+            && self.executor.slots().table.is_some()
+            && session.is_linearizable(self.node)
+            && !(session.is_peer() || session.has_own_consistency() || session.claim().is_some())
     }
 
     /// Forwards a command although other nodes have not answered earlier ones. Returns `None` if it
@@ -82,6 +90,11 @@ impl Router<'_> {
         command: Command<'_>,
         shards: Shards,
     ) -> Option<Flow> {
+        // Commands from before this node had a slot map are not pinned, and may be on any shard.
+        if self.executor.slots().table.is_some() && session.routes().node_of(Shards::ALL).is_none()
+        {
+            return Some(Flow::Retry);
+        }
         let pinned = session.routes().node_of(shards);
         let is_free = self.state.merges() && pinned.is_none_or(|it| it == self.node.id);
         let preferred = pinned.or(command.preferred);

@@ -203,6 +203,37 @@ fn forwarded_writes_run_once_across_shards() {
 }
 
 #[test]
+fn a_lagging_follower_reroutes_the_pipeline_of_a_restricted_user_over_a_failover() {
+    let mut script = Script::forwarding(Topology::Sharded, 1);
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks semi-sync:1"), "OK");
+    assert_eq!(script.call(0, "ACL SETUSER app on nopass ~* +get +incr"), "OK");
+    script.run(1_000);
+    let leader = script.leader().expect("the cluster has formed");
+    // The other follower must win the election, so that this one still forwards.
+    let follower = (leader + 1) % 3;
+    assert_eq!(script.call(follower, "CONFIG SET replica-priority 0"), "OK");
+    script.run(1_000);
+    let mut client = script.send(follower, "AUTH app any");
+    assert_eq!(script.reply(1_000, &mut client), "OK");
+    script.stall(follower, &[Thread::Applier], 20_000);
+    let pair = |key| [format!("INCR {key}"), format!("GET {key}")].map(|line| words(&line));
+    for round in 1..=2 {
+        if round == 2 {
+            script.stall(leader, &Thread::WORKERS, 1_000);
+        }
+        client.send(&Vec::from_iter((0..12).flat_map(pair)));
+        if round == 2 {
+            script.run(50);
+            script.kill(leader);
+        }
+        for _ in 0..12 {
+            assert_eq!(script.reply(10_000, &mut client), format!("Integer({round})"));
+            assert_eq!(script.reply(10_000, &mut client), round.to_string());
+        }
+    }
+}
+
+#[test]
 fn forwarded_writes_run_once_in_a_region() {
     assert_exactly_once(Topology::Regions, 8);
 }
