@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 
 use super::Direction;
 use super::element::{put_bytes, split_positioned, take_bytes};
-use super::tree::{Child, Cut, Order, Splice, Tree, count, cut_in_order, walk_row};
+use super::tree::{ARC_LEN, Child, Cut, Order, Splice, Tree, count, cut_in_order, walk_row};
 
 /// Removing at least this many values detaches whole subtrees instead of editing row by row.
 const DETACH_COUNT_MIN: u64 = 64;
@@ -21,6 +21,9 @@ impl Order for InOrder {
     type Bound = ();
 
     const IS_STRICT: bool = true;
+
+    /// Pushes fill a leaf, so with its header it should just fit a size class.
+    const LEAF_LEN_MAX: usize = 1_024 - ARC_LEN;
 
     #[inline(always)]
     fn element_len(row: &[u8]) -> usize {

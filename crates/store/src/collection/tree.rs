@@ -34,7 +34,7 @@ const CAPACITY_STEP: usize = 8;
 pub(super) const NEVER: u64 = u64::MAX;
 
 /// The bytes that an [`Arc`] adds to an allocation.
-const ARC_LEN: usize = 16;
+pub(super) const ARC_LEN: usize = 16;
 
 /// Defines the elements of a tree and the order of its leaves.
 pub(super) trait Order: Sized {
