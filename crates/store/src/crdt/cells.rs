@@ -90,6 +90,14 @@ impl Cells {
         })
     }
 
+    /// Removes the cells that `is_removed` selects, in one pass.
+    pub(super) fn remove_if(&mut self, mut is_removed: impl FnMut(&Place, &Cell) -> bool) {
+        for (place, cell) in self.map.extract_if(.., |place, cell| is_removed(place, cell)) {
+            self.bytes -= entry_bytes(&place, &cell);
+            self.tombstones -= usize::from(cell.is_tombstone());
+        }
+    }
+
     /// Lets `keep` change each cell, and removes those for which it returns false.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&Place, &mut Cell) -> bool) {
         debug_assert!(

@@ -49,17 +49,28 @@ impl Place {
     }
 }
 
-/// The order that `derive` would give. It never compares the bytes of an empty name, which is that
-/// of every string: its pointer dangles, and `memcmp` with AVX-512 then takes many times longer.
+/// Compares bytewise. Names are short, so comparing words in line beats a call of `memcmp`.
+#[inline]
+fn compare_names(mut left: &[u8], mut right: &[u8]) -> Ordering {
+    while let Some(((first, rest), (other_first, other_rest))) =
+        left.split_first_chunk().zip(right.split_first_chunk())
+    {
+        if first != other_first {
+            return u64::from_be_bytes(*first).cmp(&u64::from_be_bytes(*other_first));
+        }
+        (left, right) = (rest, other_rest);
+    }
+    let different = left.iter().zip(right).find(|(byte, other)| byte != other);
+    different.map_or(left.len().cmp(&right.len()), |(byte, other)| byte.cmp(other))
+}
+
+/// The order that `derive` would give.
 impl Ord for Place {
     #[inline]
     fn cmp(&self, other: &Place) -> Ordering {
         match (self, other) {
             (Place::In(kind, name), Place::In(other_kind, other)) => {
-                kind.cmp(other_kind).then_with(|| match name.is_empty() || other.is_empty() {
-                    true => name.len().cmp(&other.len()),
-                    false => name.cmp(other),
-                })
+                kind.cmp(other_kind).then_with(|| compare_names(name, other))
             }
             (Place::Register(index), Place::Register(other)) => index.cmp(other),
             (Place::Deadline, Place::Deadline) => Ordering::Equal,
@@ -84,3 +95,20 @@ impl PartialEq for Place {
 }
 
 impl Eq for Place {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_compare_like_slices() {
+        let name =
+            |(len, at, byte)| Vec::from_iter((0..len).map(|it| if it == at { byte } else { 7 }));
+        let shapes =
+            (0..20).flat_map(|len| (0..=len).flat_map(move |at| [(len, at, 0), (len, at, 255)]));
+        let names = Vec::from_iter(shapes.map(name));
+        for (left, right) in names.iter().flat_map(|left| names.iter().map(move |it| (left, it))) {
+            assert_eq!(compare_names(left, right), left.cmp(right), "{left:?} {right:?}");
+        }
+    }
+}

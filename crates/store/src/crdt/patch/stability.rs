@@ -30,14 +30,14 @@ impl DotMap {
         if first_kept.is_some() && self.has_string_increments() {
             return;
         }
-        let is_dropped = |it: &(&Place, &Cell)| {
-            let order = Patch::of_cell(*it).map(|patch| patch.order);
-            is_settled(it.0, it.1) && first_kept.is_none_or(|first| order < Some(first))
-        };
-        let dropped: Vec<_> =
-            self.patch_cells().filter(is_dropped).map(|it| it.0.clone()).collect();
-        if !dropped.is_empty() || self.base().is_some_and(|base| base.reading().is_some()) {
-            dropped.iter().for_each(|place| drop(self.cells.remove(place)));
+        let (first_kept, count) = (first_kept.map(<[u8]>::to_vec), self.cells.len());
+        self.cells.remove_if(|place, cell| {
+            let order = || Patch::of_cell((place, cell)).map(|patch| patch.order);
+            place.is_patch()
+                && is_settled(place, cell)
+                && first_kept.as_deref().is_none_or(|first| order() < Some(first))
+        });
+        if self.cells.len() < count || self.base().is_some_and(|base| base.reading().is_some()) {
             self.cells.insert(Place::string(), Box::new(Cell::stable(Some(STORED.into()))));
         }
     }
