@@ -1,18 +1,17 @@
 //! A blocking RESP3 connection to a node, or a RESP2 connection to a Redis server.
 //!
-//! The `redis` crate encodes and parses. This module bounds each reply's time and size.
+//! It bounds the time and the size of each reply.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use redis::{Cmd, Parser};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use trefoil_replica::sync::lock;
 use trefoil_status::CLOSED_IN_HANDSHAKE;
-use trefoil_wire::resp::client::Value;
+use trefoil_wire::resp::client::{Client, ClientError, Value, encode_command};
 
 /// The timeout for connecting, and for commands that a node can answer immediately.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,7 +67,7 @@ pub(super) struct Connector {
 pub(super) struct Connection {
     /// Shared with [`keep_alive`].
     stream: Arc<Mutex<Stream>>,
-    parser: Parser,
+    replies: Client<ReplyReader>,
 }
 
 enum Stream {
@@ -176,7 +175,10 @@ impl Connector {
                 Stream::Tls(Box::new(StreamOwned::new(session, stream)))
             }
         };
-        Ok(Connection { stream: Arc::new(Mutex::new(stream)), parser: Parser::new() })
+        let stream = Arc::new(Mutex::new(stream));
+        let reader =
+            ReplyReader { stream: Arc::clone(&stream), deadline: Instant::now(), first_byte: None };
+        Ok(Connection { stream, replies: Client::new(reader, ANSWER_BYTES_MAX) })
     }
 }
 
@@ -231,7 +233,8 @@ impl Connection {
         words: &[&[u8]],
     ) -> Result<Value, AskError> {
         let deadline = Instant::now() + timeout;
-        let request = Cmd::new().arg(words).get_packed_command();
+        let mut request = Vec::new();
+        encode_command(&mut request, words);
         lock(&self.stream).socket().set_read_timeout(Some(timeout))?;
         lock(&self.stream).write_all(&request)?;
         self.checked_reply(deadline, ANSWER_BYTES_MAX)
@@ -277,83 +280,54 @@ impl Connection {
         commands: &[Vec<&[u8]>],
     ) -> Result<Vec<Value>, AskError> {
         let deadline = Instant::now() + timeout;
-        let packed: Vec<_> =
-            commands.iter().map(|words| Cmd::new().arg(words).get_packed_command()).collect();
-        self.send(timeout, &packed.concat())?;
+        let mut request = Vec::new();
+        commands.iter().for_each(|words| encode_command(&mut request, words));
+        self.send(timeout, &request)?;
         commands.iter().map(|_| self.receive(deadline, ANSWER_BYTES_MAX)).collect()
     }
 
     /// Reads the next reply, which may be an error reply. Pushes are skipped.
     fn receive(&mut self, deadline: Instant, bytes_max: usize) -> Result<Value, AskError> {
-        let stream = &mut *lock(&self.stream);
-        let mut reader =
-            ReplyReader { stream, deadline, bytes_read: 0, bytes_max, first_byte: None };
+        self.replies.reply_bytes_max = bytes_max;
+        self.replies.stream_mut().deadline = deadline;
         let reason = loop {
-            match self.parser.parse_value(&mut reader) {
-                Ok(redis::Value::Push { .. }) => {}
-                Ok(value) => return Ok(convert(value)),
-                Err(error) if error.is_timeout() => break "timed out".into(),
-                Err(error) if error.is_io_error() => break error.to_string(),
-                Err(_) if reader.first_byte == Some(TLS_ALERT) => break EXPECTS_TLS.into(),
-                Err(_) if reader.first_byte == Some(b'H') => break SPEAKS_HTTP.into(),
-                Err(error) => break format!("invalid RESP reply: {:?}", error.to_string()),
+            match (self.replies.receive(), self.replies.stream_mut().first_byte) {
+                (Ok(Value::Push(_)), _) => {}
+                (Ok(value), _) => return Ok(value),
+                (Err(_), Some(TLS_ALERT)) => break EXPECTS_TLS.into(),
+                (Err(_), Some(b'H')) => break SPEAKS_HTTP.into(),
+                (Err(ClientError::Io(error)), _) => return Err(error.into()),
+                (Err(ClientError::Closed), _) => break CLOSED.into(),
+                (Err(error @ ClientError::TooLong), _) => break error.to_string(),
+                (Err(error), _) => break format!("invalid RESP reply: {:?}", error.to_string()),
             }
         };
         Err(AskError::Unreachable(reason))
     }
 }
 
-/// Enforces the deadline and the size limit of one reply.
-struct ReplyReader<'s> {
-    stream: &'s mut Stream,
+/// Enforces the deadline of a reply.
+struct ReplyReader {
+    stream: Arc<Mutex<Stream>>,
     deadline: Instant,
-    bytes_read: usize,
-    bytes_max: usize,
+    /// The first byte that the connection has received, which shows another protocol.
     first_byte: Option<u8>,
 }
 
-impl Read for ReplyReader<'_> {
+impl Read for ReplyReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        self.stream.socket().set_read_timeout(Some(left))?;
-        let result = self.stream.read(buffer).inspect(|count| self.bytes_read += count);
-        if self.first_byte.is_none() && self.bytes_read > 0 {
-            self.first_byte = buffer.first().copied();
-        }
+        lock(&self.stream).socket().set_read_timeout(Some(left))?;
+        let result = lock(&self.stream).read(buffer);
         match result {
-            Ok(0) => Err(io::Error::other(CLOSED)),
-            _ if self.bytes_read > self.bytes_max => Err(io::Error::other("the reply is too long")),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => self.read(buffer),
-            result => result,
+            result => result.inspect(|&count| {
+                self.first_byte = self.first_byte.or(buffer[..count].first().copied());
+            }),
         }
-    }
-}
-
-/// Converts the types that operator commands return. Any other becomes an error.
-fn convert(value: redis::Value) -> Value {
-    use redis::Value as Parsed;
-    let all = |values: Vec<Parsed>| values.into_iter().map(convert).collect();
-    let pair = |(name, value)| (convert(name), convert(value));
-    match value {
-        Parsed::Nil => Value::Null,
-        Parsed::Okay => Value::Simple("OK".into()),
-        Parsed::SimpleString(text) => Value::Simple(text.into()),
-        Parsed::BulkString(bytes) => Value::Bulk(bytes),
-        Parsed::VerbatimString { text, .. } => Value::Verbatim(*b"txt", text.into()),
-        Parsed::Int(number) => Value::Integer(number),
-        Parsed::Double(number) => Value::Double(number),
-        Parsed::Boolean(flag) => Value::Boolean(flag),
-        Parsed::Array(values) => Value::Array(all(values)),
-        Parsed::Set(values) => Value::Set(all(values)),
-        Parsed::Map(pairs) => Value::Map(pairs.into_iter().map(pair).collect()),
-        Parsed::ServerError(error) => Value::Error(match error.details() {
-            Some(details) => format!("{} {details}", error.code()).into(),
-            None => error.code().into(),
-        }),
-        other => Value::Error(format!("ERR unexpected reply {other:?}").into()),
     }
 }
 

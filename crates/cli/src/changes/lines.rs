@@ -50,7 +50,11 @@ fn push_value(out: &mut String, value: &Value) {
 /// Also escapes the characters that JSON allows but a terminal would interpret.
 fn push_string(out: &mut String, text: &str) {
     out.push('"');
-    for character in text.chars() {
+    let is_plain = |byte: u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
+    let (plain, rest) =
+        text.split_at(text.bytes().position(|it| !is_plain(it)).unwrap_or(text.len()));
+    out.push_str(plain);
+    for character in rest.chars() {
         match character {
             '"' | '\\' => out.extend(['\\', character]),
             '\n' => out.push_str("\\n"),

@@ -8,7 +8,7 @@ use trefoil_replica::feed::change_slots::Slot;
 use trefoil_server::terminal::print_error;
 use trefoil_status::text::split_address;
 use trefoil_wire::refusal::{Code, Refusal};
-use trefoil_wire::resp::client::Value;
+use trefoil_wire::resp::client::{Value, encode_command};
 
 use crate::connection::{AskError, Connection, Connector};
 use crate::target::{Target, quoted_reply};
@@ -156,7 +156,9 @@ impl Nodes {
         };
         self.has_reached_any = true;
         let connection = self.connection.insert(connection);
-        connection.send(REPLY_TIMEOUT, &redis::Cmd::new().arg(words).get_packed_command())?;
+        let mut request = Vec::new();
+        encode_command(&mut request, words);
+        connection.send(REPLY_TIMEOUT, &request)?;
         connection.next_reply(REPLY_TIMEOUT)
     }
 

@@ -4,12 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use redis::Cmd;
 use trefoil_clock::SortedSet;
 use trefoil_status::record::Record;
 use trefoil_status::text::split_address;
 use trefoil_wire::address::join;
-use trefoil_wire::resp::client::Value;
+use trefoil_wire::resp::client::{Value, encode_command};
 
 use crate::connection::{AskError, Connection, Connector};
 use crate::target::Target;
@@ -147,9 +146,9 @@ impl Members {
         };
         let mut requests = vec![Vec::new(); self.reachable.len()];
         for (index, words) in steps {
-            let mut command = Cmd::new();
-            command.arg("REPLICATION").arg("REPAIR").arg(&words[..]);
-            requests[*index].extend(command.get_packed_command());
+            let mut command: Vec<&[u8]> = vec![b"REPLICATION", b"REPAIR"];
+            command.extend(words);
+            encode_command(&mut requests[*index], &command);
         }
         for (Member { name, connection, .. }, request) in self.reachable.iter_mut().zip(&requests) {
             connection.send(STEP_TIMEOUT, request).map_err(|error| failed(name, error))?;

@@ -51,7 +51,7 @@ pub struct Client<S> {
     consumed: usize,
 }
 
-impl<S: Read + Write> Client<S> {
+impl<S: Read> Client<S> {
     /// Wraps a connected stream.
     pub fn new(stream: S, reply_bytes_max: usize) -> Client<S> {
         Client {
@@ -70,13 +70,19 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// Sends one command and returns the next reply or push.
-    pub fn call(&mut self, words: &[&[u8]]) -> Result<Value, ClientError> {
+    pub fn call(&mut self, words: &[&[u8]]) -> Result<Value, ClientError>
+    where
+        S: Write,
+    {
         self.send(&[words])?;
         self.receive()
     }
 
     /// Sends a pipeline of commands without reading their replies.
-    pub fn send(&mut self, commands: &[&[&[u8]]]) -> io::Result<()> {
+    pub fn send(&mut self, commands: &[&[&[u8]]]) -> io::Result<()>
+    where
+        S: Write,
+    {
         let mut request = Vec::new();
         for words in commands {
             encode_command(&mut request, words);
