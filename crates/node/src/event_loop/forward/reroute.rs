@@ -22,13 +22,20 @@ impl Upstream {
         node: &Node,
     ) -> Resolution {
         self.ask_position();
-        let answered = self.answered.iter().map(|it| (it, Stage::Answered));
-        let unanswered = self.expected.iter().map(|it| (it, self.stage(it, failure)));
-        let stage = |(expected, stage): (&Expected, Stage)| match &expected.kind {
-            ReplyKind::Reply(forwarded) if expected.lane == at => Some((stage, forwarded.writes)),
-            _ => None,
-        };
-        let stages: Vec<_> = answered.chain(unanswered).filter_map(stage).collect();
+        let answered = self.answered.len();
+        while let Some(expected) = self.answered.pop_back() {
+            self.expected.push_front(expected);
+        }
+        let mut stages = Vec::new();
+        for (index, expected) in self.expected.iter().enumerate() {
+            if let ReplyKind::Reply(forwarded) = &expected.kind
+                && expected.lane == at
+            {
+                let stage =
+                    if index < answered { Stage::Answered } else { self.stage(expected, failure) };
+                stages.push((stage, forwarded.writes));
+            }
+        }
         let failed = self.reset_lane(at, session);
         let mut dispositions =
             dispositions(&stages, tries_again && failed.target != Target::Rerouted).into_iter();
@@ -36,8 +43,7 @@ impl Upstream {
         self.lanes[at].replaces_leader = failed.target == Target::Leader;
         self.is_draining = true;
         let mut unknown = 0;
-        let unsettled = std::mem::take(&mut self.answered).into_iter();
-        for expected in unsettled.chain(std::mem::take(&mut self.expected)) {
+        for expected in std::mem::take(&mut self.expected) {
             if expected.lane != at || matches!(expected.kind, ReplyKind::Lost(_)) {
                 self.expected.push_back(expected);
                 continue;
