@@ -23,7 +23,7 @@ from harness.manual.manual_examples import Terminal, parse
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ["from_tarball", "from_debian", "from_wheel", "from_npm"]
-PROGRAMS = "bash cat dirname dpkg-deb gzip nm node npm npx redis-cli sed sh sha256sum tar uname unshare".split()
+PROGRAMS = "bash cat dirname dpkg-deb grep gzip nm node npm npx redis-cli sed sh sha256sum tar uname unshare".split()
 OFFLINE = ["unshare", "--map-root-user", "--net"]
 # Crates, vendored C and JavaScript, ported code and the linker's runtime.
 NOTICES = ["Mozilla Public License Version 2.0", "Mike Pall", "jemalloc/COPYING", "uPlot", "libunwind"]
