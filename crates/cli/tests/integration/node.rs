@@ -84,7 +84,8 @@ impl Node {
         let by = Instant::now() + TIMEOUT;
         while !self.log().contains(text) {
             assert!(Instant::now() < by, "no '{text}' in {}", self.log());
-            self.assert_serves();
+            // Unlike PING, QUIT needs no password.
+            assert_eq!(ask(&mut self.connect(), b"QUIT\r\n", 5), b"+OK\r\n");
         }
     }
 
