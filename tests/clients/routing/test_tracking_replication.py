@@ -200,6 +200,21 @@ def test_an_invalidation_never_splits_a_large_forwarded_reply(tmp_path):
             assert is_whole
 
 
+def test_a_monitor_line_never_splits_a_large_forwarded_reply(tmp_path):
+    with deploy("follower", tmp_path) as world, RawConnection(world.entry.port) as monitor, ThreadPoolExecutor() as pool:
+        value, other = b"x" * (3 << 20), world.entry.one()
+        world.origin.one().set("big", value)
+        assert monitor.ask([[b"CONSISTENCY", b"linearizable"], [b"MONITOR"]]) == [b"+OK\r\n"] * 2
+        pings = pool.submit(lambda: [other.ping() for _ in range(1000)])
+        while not pings.done():
+            send(monitor, "GET big")
+            while (reply := monitor.reply()).startswith(b"+"):
+                pass
+            is_whole = reply == b"$%d\r\n%s\r\n" % (len(value), value)
+            assert is_whole
+        assert all(pings.result())
+
+
 def test_an_invalidation_survives_replies_that_time_out(tmp_path):
     with deploy("leaderless", tmp_path) as world, Cache(world.entry) as cache:
         cache.settle("k", "_")

@@ -297,6 +297,7 @@ impl EventLoop {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.session.address == address && !connection.closing {
             connection.out.extend_shared(&lines);
+            connection.upstream.iter_mut().for_each(|upstream| upstream.on_message());
             connection.enlist(key, &mut self.flush);
         }
     }

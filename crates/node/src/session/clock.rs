@@ -187,8 +187,7 @@ impl Session {
 
     /// Whether the client has shown that it knows about sessions, and so can start a new one.
     pub(crate) fn is_explicit(&self) -> bool {
-        self.history.uses_tokens
-            || self.freshness.as_ref().is_some_and(|it| it.consistency.is_some())
+        self.history.uses_tokens || self.has_own_consistency()
     }
 
     /// Continues from a position that is known to exist.

@@ -184,7 +184,7 @@ struct Held {
     start: u64,
     /// Their number.
     replies: u32,
-    /// A pub/sub message follows them, so they cannot be taken back.
+    /// A message or a MONITOR line follows them, so they cannot be taken back.
     precede_message: bool,
 }
 
@@ -248,7 +248,7 @@ impl Upstream {
         self.held.is_some() || self.reply.begun_at.is_some()
     }
 
-    /// Notes that a pub/sub message was appended to the client's output.
+    /// Notes that a pub/sub message or a MONITOR line was appended to the client's output.
     #[inline]
     pub(super) fn on_message(&mut self) {
         self.held.iter_mut().for_each(|held| held.precede_message = true);

@@ -12,7 +12,6 @@ use super::failure::LaneFailure;
 use super::scan::Outcome;
 use super::transaction::take_owed_replies;
 use super::{Expected, Held, ReplyKind, Resume, Split, Target, Upstream, pin};
-use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
 use crate::session::unknown_instead_of;
@@ -339,8 +338,8 @@ impl Upstream {
     /// Appends a piece of a reply to the client's output. The last piece of a leader's reply is
     /// held back until the session's position covers it.
     fn pass_on(&mut self, piece: &[u8], is_end: bool, client: &mut Connection) {
-        // A pub/sub message must not land inside a reply.
-        if client.session.record.is_marked(Mark::PUBSUB) {
+        // A pub/sub message or a MONITOR line must not land inside a reply.
+        if client.session.is_listener() {
             self.reply.partial.extend_from_slice(piece);
             if is_end {
                 let whole = std::mem::take(&mut self.reply.partial);
