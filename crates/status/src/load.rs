@@ -89,7 +89,7 @@ impl LoadHistory {
         self.0.back().copied()
     }
 
-    /// The second message of a history link, as in docs/formats/peer.md.
+    /// The second message of a history link: a RESP array with a bulk string for each step.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = ReplyBuf::new();

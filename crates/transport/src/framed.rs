@@ -1,4 +1,7 @@
 //! Length-prefixed, sealed messages on one authenticated connection.
+//!
+//! Each is a little-endian `u32` length and a sealed datagram, whose content is a channel byte and
+//! a body. A bad length, tag or checksum closes the connection.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};

@@ -2,7 +2,7 @@
 //! clients use too.
 //!
 //! [`Connector`] dials and accepts connections of any [`LinkKind`]. [`Network`] builds a
-//! best-effort message service on them, routed by node id. The format is in docs/formats/peer.md.
+//! best-effort message service on them, routed by node id. docs/formats/peer.md gives an overview.
 
 mod acceptor;
 pub mod announce;

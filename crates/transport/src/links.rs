@@ -19,7 +19,8 @@ use trefoil_wire::peer::Peer;
 use super::framed::Framed;
 use super::{Connector, PeerStream, sightings};
 
-/// The channel of [`LinkMessage`]. Users of the network choose any other number.
+/// The channel of [`LinkMessage`]. Users of the network choose any other number, and ignore the
+/// channels that they do not know.
 const LINK_CHANNEL: u8 = 0;
 /// Lower tokens are left to the owner of the poll.
 const FIRST_TOKEN: usize = 16;
@@ -41,12 +42,13 @@ pub(super) const SWEEP_MS: u64 = 20;
 
 #[derive(Serialize, Deserialize)]
 enum LinkMessage {
-    /// The number is random, and distinguishes processes that have the same node id.
+    /// Always the first message. The number is random, and distinguishes processes that have the
+    /// same node id.
     Introduce(Introduction, u64),
     Ping,
     Pong,
     Reject(Rejection),
-    /// Sent when a link becomes active.
+    /// The new IP addresses of nodes that announce a host name. Sent when a link becomes active.
     Moves(sightings::News),
 }
 

@@ -21,9 +21,11 @@ pub struct ClockReport {
     pub system_us: i64,
     /// See [`super::Timekeeper::is_checked`].
     pub is_checked: bool,
-    /// Rises whenever an operator sets the cluster's time.
+    /// Rises whenever an operator sets the cluster's time with `REPLICATION ACCEPT-CLOCK`. A node
+    /// takes the time of a checked peer with a higher generation.
     pub generation: u64,
-    /// See [`crate::paced_ms`].
+    /// The Unix time in milliseconds until which timestamps run ahead, or 0. See
+    /// [`crate::paced_ms`].
     pub paced_until_ms: u64,
 }
 

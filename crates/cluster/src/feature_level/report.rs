@@ -1,4 +1,4 @@
-//! The message that nodes exchange on a level link. The format is in docs/formats/peer.md.
+//! The message that nodes exchange on a level link. `tests.rs` pins its bytes.
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{FeatureLevel, NodeId};

@@ -10,7 +10,9 @@ use trefoil_replica::repair::rejoin;
 use super::users::USERS_CHANNEL;
 use super::{ControlDriver, ControlError, setup};
 
+/// Carries the messages of `trefoil_cluster`: Raft, leases, joins and the members' reports.
 const CONTROL_CHANNEL: u8 = 1;
+/// Carries the messages of `trefoil_gossip`.
 const GOSSIP_CHANNEL: u8 = 2;
 
 impl<N: ControlNetwork> ControlDriver<N> {

@@ -16,7 +16,7 @@ const POLL_INTERVAL_MS: u64 = 200;
 
 /// Followed by the SHA-256 of the witness's encoded users.
 const POLL: u8 = 0;
-/// Followed by the leader's encoded users.
+/// Followed by the leader's users, encoded as a catalog note.
 const USERS: u8 = 1;
 
 /// This node's side of the exchange.

@@ -32,7 +32,8 @@ pub struct Sample {
     pub(super) records: Option<u64>,
 }
 
-/// An optional number in four bytes. The default is unknown, which is less than any number.
+/// An optional number in four bytes, stored plus one. The default of 0 is unknown, which is less
+/// than any number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Amount(u32);
 
@@ -57,6 +58,7 @@ pub(super) struct Step {
 /// Consecutive steps, at most [`STEPS`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Series {
+    /// The number of the first step: its Unix time divided by [`STEP_MS`].
     first: u64,
     steps: VecDeque<Step>,
 }
@@ -125,7 +127,7 @@ impl History {
         self.series.len() < SERIES_MAX
     }
 
-    /// The message of a history link, as in docs/formats/peer.md.
+    /// The first message of a history link: a RESP array with a bulk string for each series.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = ReplyBuf::new();

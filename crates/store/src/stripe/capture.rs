@@ -4,7 +4,13 @@
 //! a key ahead of the scan hashes that key first, so no later change affects the result.
 //!
 //! The hash is a sum, which does not depend on the order of the index or the layout of a value.
-//! docs/formats/peer.md defines it.
+//! Nodes compare it, so any change needs a new [`HASH_VERSION`](crate::sample::HASH_VERSION). It
+//! adds up these values of [`term`], modulo 2^64:
+//!
+//! * For each key, even an expired one, a seed that covers its table, kind, name, deadline and
+//!   memcached attributes.
+//! * For each chunk of a string and each element of a list, `term(seed, index, bytes)`.
+//! * For each element of another type (docs/formats/record.md), `term(seed, 0, bytes)`.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

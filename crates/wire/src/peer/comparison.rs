@@ -5,6 +5,9 @@ use trefoil_clock::{Lsn, NodeId};
 use super::input::Input;
 
 /// Asks followers to hash some parts of their data. It precedes every record after its first LSN.
+///
+/// Parts 0 to 1023 are the stripes of all tables, and part 1024 is the catalog. A relay passes
+/// marks and their replies on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mark {
     /// An increasing number. A mark cancels the previous one.
@@ -41,7 +44,8 @@ pub enum MarkOutcome {
     Hashes(Vec<(u16, u64)>),
     /// The follower is making progress, and will reply again.
     Working,
-    /// The follower cannot hash its data at these records.
+    /// The follower cannot hash its data at these records, for example because they lie before the
+    /// end of its snapshot, or the mark has another hash version.
     Skipped,
 }
 

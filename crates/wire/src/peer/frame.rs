@@ -1,7 +1,6 @@
 //! Frame encoding: `len u32 | crc u32 | kind u8 | fence | body`, little-endian.
 //!
 //! `len` counts the bytes after the checksum. The checksum is CRC-32C over `len` and those bytes.
-//! See docs/formats/peer.md.
 
 use super::body::{put_body, put_fence, read_body};
 use super::kind::Kind;

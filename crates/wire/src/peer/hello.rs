@@ -1,8 +1,8 @@
 //! The messages of the handshake and their encoding: hello, proof and refusal.
 //!
 //! Each is `len u16 | crc u32 | kind u8 | body`, little-endian. `len` counts the bytes after the
-//! checksum, which is CRC-32C over `len` and those bytes. This framing and the fields of [`Hello`]
-//! are the same in every version; later versions may only append to the hello.
+//! checksum, which is CRC-32C over `len` as a `u32` and those bytes. This framing and the fields of
+//! [`Hello`] are the same in every version; later versions may only append to the hello.
 //!
 //! A proof shows only that the peer knew the secret during the handshake. It neither encrypts nor
 //! authenticates the frames that follow, so untrusted networks need TLS.
@@ -65,7 +65,8 @@ impl fmt::Display for VersionRange {
     }
 }
 
-/// The purpose of a connection, chosen by the dialer. It selects the protocol after the handshake.
+/// The purpose of a connection, which the dialer chooses and the listener's hello repeats. It
+/// selects the protocol after the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum LinkKind {
@@ -77,17 +78,18 @@ pub enum LinkKind {
     Membership = 2,
     /// Forwarded client commands.
     Forward = 3,
-    /// One status report, for the console and service discovery.
+    /// One status report, for the console and service discovery: the listener's reply to
+    /// `REPLICATION STATUS`, as a RESP3 map.
     Status = 4,
     /// Slots and the shared catalog, between the leaders of two shards.
     Shard = 5,
-    /// One exchange of feature level reports.
+    /// One exchange of feature level reports, each in a RESP bulk string. The dialer sends first.
     Level = 6,
     /// Repeated exchanges of clock reports.
     Clock = 7,
     /// Reports or published messages for a proxy.
     Proxy = 8,
-    /// One copy of the lag history, for the console.
+    /// One copy of the listener's lag history and then of its load history, for the console.
     History = 9,
 }
 
@@ -126,7 +128,8 @@ pub enum SecretState {
 /// The first message of each side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The versions that the sender offers.
+    /// The versions that the sender offers. On a replication link, the oldest is normally the
+    /// feature level that the sender requires.
     pub versions: VersionRange,
     /// The sender's id.
     pub node: NodeId,
@@ -136,7 +139,8 @@ pub struct Hello {
     pub nonce: [u8; 32],
     /// The sender's port for clients.
     pub client_port: u16,
-    /// The sender's port for TLS clients, or 0 if it has no other than `client_port`.
+    /// The sender's port for TLS clients, or 0 if it has no other than `client_port`. It is set
+    /// only on replication links.
     pub client_tls_port: u16,
     /// Whether the sender requires a proof.
     pub secret: SecretState,
@@ -264,7 +268,12 @@ impl HandshakeError {
 /// One message of the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum HandshakeMessage {
-    /// The last field is the host that the sender announces to clients, or empty.
+    /// The last field is the host that a follower with `client-announce` announces to clients, or
+    /// empty.
+    ///
+    /// Each version has appended to the hello: 2 the link kind, 3 the flag for
+    /// [`SecretState::Local`], 4 the cluster name, 5 the TLS port and 6 the host. The last three
+    /// are omitted if they have their default values and no other field follows.
     Hello(Hello, LinkKind, ClusterName, String),
     Proofs(Vec<[u8; 32]>),
     Refused(String),

@@ -104,7 +104,8 @@ impl Kind {
     }
 
     /// The largest `len` that is accepted for this kind. A record is never split and can be as long
-    /// as the log allows, so the kinds that carry a record or a key have no limit.
+    /// as the log allows, and a state transfer does not split a key. The kinds that carry a record
+    /// or a key therefore have no limit.
     pub(super) fn len_max(self) -> u32 {
         match self {
             Kind::Append | Kind::Publish | Kind::RecordBatch | Kind::Inspect | Kind::WantKeys => {

@@ -1,4 +1,4 @@
-//! The messages on a replication link.
+//! The messages on a replication link, which carries the log of one shard.
 //!
 //! In single-leader mode a follower dials its leader and sends [`Follow`]. The leader answers with
 //! the point at which their logs diverge ([`Welcome`]) or with a snapshot ([`Offer`]), and then
@@ -17,11 +17,13 @@ use super::comparison::{Mark, MarkReply};
 
 /// The header of every frame, by which a receiver rejects messages of another cluster, shard, epoch
 /// or sender.
+///
+/// A follower that relays the log to a read replica sends the leader's epoch and node id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fence {
     /// The cluster that the sender's log belongs to.
     pub cluster: ClusterId,
-    /// The shard.
+    /// The sender's shard in a sharded cluster, and otherwise 0.
     pub shard: ShardId,
     /// The epoch in which the sender leads or follows.
     pub epoch: Epoch,
@@ -42,14 +44,15 @@ pub enum Message<'a> {
     Append(Append<'a>),
     /// Leader to follower: the leader's positions, sent when the link is otherwise idle.
     Heartbeat(Heartbeat),
-    /// Follower to leader: the follower's replication progress.
+    /// Follower to leader: the follower's replication progress. It is repeated while a long frame
+    /// is arriving.
     Ack(Ack),
     /// Follower to leader: requests the current commit position, like Raft's ReadIndex.
     Probe {
         /// An increasing number that the follower chooses.
         id: u64,
     },
-    /// Leader to follower: the reply to a probe.
+    /// Leader to follower: the reply to a probe. A heartbeat with the leader's clock precedes it.
     ProbeAnswer {
         /// The probe's id.
         id: u64,
@@ -86,7 +89,8 @@ pub enum Message<'a> {
     /// Sending replica to receiving replica: records in log order, and the quorum protocol's
     /// fields.
     RecordBatch(RecordBatch<'a>),
-    /// Sent only by release 0.5.0, for its REPLICATION VERIFY. It is ignored.
+    /// Receiving replica to sending replica: sent only by release 0.5.0, for its REPLICATION
+    /// VERIFY. It is ignored, and has no answer.
     Compare {
         /// Three bytes for each stripe: the table, and the stripe's number in little-endian.
         stripes: &'a [u8],
@@ -102,17 +106,21 @@ pub enum Message<'a> {
     /// Follower to leader: the reply to a mark.
     MarkReply(MarkReply),
     /// Follower to leader: requests a full sync from a snapshot that starts after all records sent
-    /// so far.
+    /// so far. The reply is an [`Offer`].
     Resync,
     /// Receiving replica to sending replica: a query about its data. The other way: the answer.
+    /// A link has one open query at a time.
     Inspect {
-        /// The encoded query or answer.
+        /// The encoded query or answer. From level 6, an empty payload asks the sending replica to
+        /// ignore `scrub-bandwidth` for the open query, and has no answer of its own.
         payload: &'a [u8],
     },
     /// Receiving replica to sending replica: requests the state of some keys, which then comes
-    /// among the records.
+    /// among the records. The answer is effect 53 in a [`RecordBatch`], once the sender has the
+    /// request's clock. From level 6, large values precede it in pieces (effect 55), with no record
+    /// in between.
     WantKeys {
-        /// The encoded request.
+        /// The store's encoding of a `KeyRequest`.
         payload: &'a [u8],
     },
     /// Leader to follower: sync the records received so far.
@@ -161,7 +169,8 @@ pub struct RecordStamp {
     pub hlc: Hlc,
 }
 
-/// The timestamps that tell a log from one with the same epochs and LSNs but other records.
+/// The timestamps that tell a log from one with the same epochs and LSNs but other records
+/// (ADR 75).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stamps {
     /// The first records that its leaders wrote after their latest restarts.
@@ -255,8 +264,8 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// The `id` of a heartbeat that only moves the commit position. No reply waits for its answer,
-    /// or for its records to be applied.
+    /// The `id` of a heartbeat that only moves the commit position. It needs no [`Ack`]: no reply
+    /// waits for its answer, or for its records to be applied.
     pub const NOTICE: u64 = 0;
 }
 
@@ -288,7 +297,8 @@ pub struct Offer {
     /// The snapshot is fuzzy, so the follower serves nothing until it has replayed this record
     /// (safety rule 13).
     pub end: Lsn,
-    /// The size of the snapshot file.
+    /// The size of the snapshot file, including any older log that the sender appends to it
+    /// (docs/formats/snapshot.md).
     pub bytes: u64,
     /// The leader's epoch table, ending with the current epoch.
     pub epochs: Vec<EpochEntry>,
@@ -370,13 +380,16 @@ pub struct RecordBatch<'a> {
     pub granted_leases: u64,
     /// A digest of the shard primaries' claims that the sender knows; 0 if there are none.
     pub claims: u64,
-    /// The shards in which the sender has tainted keys, and so confirms no record for others.
+    /// The shards in which the sender has tainted keys, and so confirms no record for others
+    /// (ADR 76). Level 5 lacks this field, so the sender inverts `claims` instead.
     pub tainted: u64,
-    /// The feature level that this message may need; 0 below level 6.
+    /// The feature level that this message may need; 0 below level 6. The receiver requires that
+    /// level of its peers before it logs the effects.
     pub level: u8,
     /// The length of the effects before compression; 0 if they are not compressed.
     pub uncompressed_len: u64,
-    /// The encoded effects, which the store decodes.
+    /// The encoded effects, which the store decodes: mainly remote records and replication
+    /// progress (effects 18 and 19 in docs/formats/record.md).
     pub bytes: &'a [u8],
 }
 

@@ -1,4 +1,5 @@
-//! The protocol between nodes, without I/O. docs/formats/peer.md specifies the bytes.
+//! The protocol between nodes, without I/O. docs/formats/peer.md gives an overview. The files
+//! `tests/golden/peer-*.txt` pin the bytes, which later versions may only extend.
 //!
 //! A link starts with a handshake ([`Handshaker`]), in which both sides choose a version, identify
 //! themselves and prove that they know the cluster secret, if there is one. A replication link then

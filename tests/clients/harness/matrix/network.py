@@ -18,7 +18,8 @@ from dataclasses import dataclass
 from clusters import Node, hang_up
 from ports import free_port
 
-# The magic, the top 32 bits of the dialer's node id, and the link kind. See docs/formats/peer.md.
+# The magic, the top 32 bits of the dialer's node id, and the link kind.
+# See `put_hello` in crates/wire/src/peer/hello.rs.
 HELLO = struct.Struct("<8s23xI51xB")
 MAGIC = b"TREFOILP"
 REPLICATION, FORWARDING = 0, 3

@@ -22,6 +22,9 @@ const NO_MAJORITY: &str = "the other nodes have no majority that could admit a r
 const IN_DOUBT: &str = "a peer may itself have lost writes, and has not caught up";
 const UNDELIVERED: &str = "a stand-in has not delivered this node's writes to their other replicas";
 
+/// A message on [`CHANNEL`], in the same envelope as `node.peers`. The damaged node dials under a
+/// random node id. Its replacement then sends `JoinReplacing` in place of `Join`, on control and
+/// membership links.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Message {
     Request(Request),
@@ -53,7 +56,9 @@ pub(super) enum Verdict {
     Abstains,
     /// The reason why the node must keep its files.
     Refuses(String),
-    /// The sender has the node's acknowledged writes, together with the members in `needed`.
+    /// The sender has the node's acknowledged writes, together with the members in `needed`, all of
+    /// which must confirm. `member` is the sender's name. Both are empty if the sender decides
+    /// alone.
     Confirms { member: String, needed: SortedSet<String> },
 }
 

@@ -1,6 +1,17 @@
-//! The messages between two shards' leaders (docs/formats/shard.md).
+//! The messages between two shards' leaders. A link carries the shared catalog and at most one
+//! migration.
 //!
-//! A frame is a kind byte, a little-endian `u32` length, and that many bytes.
+//! A frame is a kind byte, a little-endian `u32` length, and that many bytes. It has no checksum.
+//!
+//! The dialer sends its messages in this order:
+//!
+//! 1. `Catalog`. A link that only spreads the catalog ends after the reply.
+//! 2. `Begin`, `Effects` with the copy of the slots and the writes made meanwhile, and `Sync`.
+//! 3. A bounded number of rounds of `Effects` and `Replicate`.
+//! 4. With the slots frozen, the last `Effects` and `Seal`.
+//!
+//! No message reports an error or the outcome. A side that fails during a migration proposes to
+//! abort it, with its reason, and both sides learn the outcome from the control log.
 
 use trefoil_clock::{ClusterId, Epoch, Lsn, Position};
 use trefoil_store::record::codec::{TABLES, Table};
@@ -11,19 +22,25 @@ const HEADER_BYTES: usize = 5;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Message<'a> {
     /// The first message: the sender's cluster, and its shared catalog as one effect or nothing.
+    /// That has all users, functions and policies, the slots of the changes feed and the shared
+    /// entries of the Redis source, with tombstones. The receiver logs the entries that win.
     Catalog(ClusterId, &'a [u8]),
-    /// Starts the migration with this id. The sender has each database in this table.
+    /// Starts the migration with this id. The sender has each database in this table. The
+    /// receiver deletes any keys that it has in the moving slots.
     Begin(u64, [Table; TABLES as usize]),
-    /// Effects on keys of the moving slots, in order. It has no reply, and may be empty.
+    /// Effects on keys of the moving slots, in order and without record headers. It has no reply,
+    /// and may be empty. The receiver maps the tables to its own, and logs the effects under its
+    /// own LSNs.
     Effects(&'a [u8]),
-    /// Asks for a reply once all effects so far would survive a failover.
+    /// Asks for a reply once all effects so far would survive a failover of the receiver.
     Replicate,
     /// Like `Replicate`, and they must be on disk as well.
     Sync,
     /// Like `Replicate`, after the last effect. It has the source's last record before the freeze,
-    /// except from a new node of release 0.5.0.
+    /// except from a new node of release 0.5.0. Before it replies, the receiver logs its new
+    /// holdings and starts to hold commands on the slots.
     Seal(Option<Position>),
-    /// The reply.
+    /// The reply to every message except `Effects`.
     Done,
 }
 

@@ -5,8 +5,8 @@
 //! * An [`Importer`] serves one link that either of them has opened on another shard's leader.
 //!
 //! The protocol and the routing table are in [`trefoil_cluster::sharding`], and the messages in
-//! docs/formats/shard.md. A driver that cannot continue keeps its state, returns a `Halt`, and
-//! tries the same action again at its next step.
+//! `message.rs`. A driver that cannot continue keeps its state, returns a `Halt`, and tries the
+//! same action again at its next step.
 
 mod catalog;
 mod channel;

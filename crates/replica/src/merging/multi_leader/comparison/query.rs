@@ -1,4 +1,4 @@
-//! The payloads of `Inspect` messages; see docs/formats/peer.md.
+//! The payloads of `Inspect` messages: the hash version, then a query or an answer in postcard.
 
 use std::ops::Range;
 
@@ -22,6 +22,7 @@ pub(super) struct Scope {
 }
 
 /// A position in one member's scan of a scope. Each member orders a stripe's keys differently.
+/// A scan starts at the default.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Cursor {
     pub(super) table: Table,
@@ -59,6 +60,7 @@ pub(super) enum Answer {
     Sums(Vec<u64>),
     Names {
         keys: Vec<KeyName>,
+        /// The start of the next page, if there are more keys.
         next: Option<Cursor>,
     },
     Samples(Vec<Sample>),
@@ -72,8 +74,9 @@ pub(super) enum Answer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Sample {
     pub(super) token: String,
+    /// The encoded version vector.
     pub(super) clock: Vec<u8>,
-    /// `None` if the key does not exist.
+    /// The hash of the key and its value, or `None` if the key does not exist.
     pub(super) digest: Option<u64>,
 }
 
