@@ -10,10 +10,11 @@ use trefoil_clock::{NodeId, SortedMap, SortedSet};
 /// The number of keys and of keys with a deadline, by database.
 pub type KeyCounts = SortedMap<u8, (u64, u64)>;
 
-/// A node's share of a proxy's INFO (docs/formats/proxy.md).
+/// A node's share of a proxy's INFO, which it sends in a report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Figures {
-    /// The sections of its INFO that describe data and commands.
+    /// The text of its INFO sections Memory, Persistence, Stats, Commandstats, Errorstats and
+    /// Latencystats.
     pub sections: String,
     /// The keys of each shard that it serves. Unsharded data is shard 0. A follower has none.
     pub shards: SortedMap<u32, KeyCounts>,

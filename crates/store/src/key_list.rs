@@ -1,4 +1,6 @@
-//! A list of keys in the form in which it is sent to another node (docs/formats/forward.md).
+//! A list of keys in the form in which it is sent to another node.
+//!
+//! Each key is a `u8` database, a `u8` LFU counter, a little-endian `u16` length and the name.
 
 use crate::record::codec::TABLES;
 

@@ -1,5 +1,8 @@
 //! A worker's forwarding links: one to each node that it forwards to, and those that it accepted.
 //!
+//! A link is a peer connection that carries the streams of [`trefoil_wire::mux`]. Each starts with
+//! a [`StreamHeader`], whose [`Purpose`] chooses its protocol.
+//!
 //! A link is read whenever it is readable, because the multiplexer bounds each stream's input.
 //!
 //! Both ends send heartbeats, and give up a link that stays silent. A blocked command has no other

@@ -1,4 +1,12 @@
-//! The header that opens a stream of a forwarding link (docs/formats/forward.md).
+//! The header that opens a stream of a forwarding link.
+//!
+//! It is a [`StreamHeader`] in postcard, so the order of fields and variants is part of the
+//! protocol. Up to three optional parts follow, each only with those before it:
+//!
+//! 1. A byte that is 1 if commands have their original names. Otherwise they have the names that
+//!    `rename-command` gives them on the target.
+//! 2. A byte with the hops of [`Purpose::RelayedCommands`], or 0 with any other purpose.
+//! 3. A [`StreamClient`], which release 0.5.0 ignores. [`Purpose::Commands`] never has one.
 
 use std::net::SocketAddr;
 
@@ -14,9 +22,10 @@ use crate::table::Names;
 pub enum Purpose {
     /// Runs commands on the target, or refuses them with NOTDONE.
     Commands,
-    /// Carries messages that were published on a follower of the target.
+    /// Carries editors' presence from a follower of the target, as PUBLISH commands. A new node of
+    /// release 0.5.0 also relays its clients' messages this way.
     MessagesFromFollower,
-    /// Carries messages that were published on another leaderless node or in another region.
+    /// The same from another leaderless node, region or shard.
     MessagesFromPeer,
     /// Routes commands again that the node with this id did not run. Loopback only.
     Reroute(u128),
@@ -33,7 +42,8 @@ pub enum Purpose {
     RerouteToShard(u128, u32),
     /// Carries keyspace events to the dialer. It starts no session.
     Events(Relation),
-    /// Like `RecordedCommands`, from another region. The target runs them only as their home.
+    /// Like `RecordedCommands`, from another region. The target runs them only as their home. It
+    /// refuses keys without a home, unless the batch has begun with a causal handoff.
     HomedCommands,
     /// Carries read reports and eviction requests. It starts no session.
     Eviction {
@@ -46,7 +56,7 @@ pub enum Purpose {
         is_follower: bool,
     },
     /// Like `Commands`, and the target may forward them this many times. It is encoded as
-    /// `Commands` with a trailing byte.
+    /// `Commands` with a trailing byte, and is never recorded. See `session::hops`.
     #[serde(skip)]
     RelayedCommands(u8),
 }
@@ -82,6 +92,7 @@ pub struct StreamHeader {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StreamClient {
     pub(super) address: SocketAddr,
+    /// The first 1,024 bytes of its name.
     pub(super) name: Vec<u8>,
 }
 

@@ -1,4 +1,18 @@
 //! The interface between either end of a proxy link and the server or simulator that carries it.
+//!
+//! A proxy dials the link, and after the handshake both ends send RESP bulk strings. The proxy
+//! sends the requests below. Its clients' commands use separate forwarding links.
+//!
+//! A poll is answered with one [`Report`](super::Report). A request for messages is answered until
+//! the link closes, with pieces that join to PUBLISH and SPUBLISH commands:
+//! * Only a leader sends them, and it closes the link when its role changes.
+//! * An empty piece is a heartbeat. The first piece confirms that all later messages will be sent,
+//!   unless more than 32 MiB are waiting.
+//! * A message is sent once the writes before it are committed. The leader leaves out those that it
+//!   got from another shard or from this proxy.
+//! * They are only editors' presence and the nodes' own messages. Clients' messages and keyspace
+//!   events travel on side streams, but a node of release 0.5.0 also sends here the events that its
+//!   own flags select.
 
 /// The proxy's request for the next report.
 pub(super) const POLL: &[u8] = b"poll";

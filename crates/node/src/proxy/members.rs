@@ -36,9 +36,11 @@ pub(super) enum Fitness {
 /// The part of a report that only a region or a leaderless node sends.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Member {
-    /// The id of the member table. A static list has none, so its first two names stand in.
+    /// The id of the member table. A static list has none, so the first 16 bytes of the SHA-256 of
+    /// its first two names, joined by a comma, stand in.
     pub(super) cluster: ClusterId,
     pub(super) is_leaderless: bool,
+    /// The cluster has more nodes than `n`.
     is_partitioned: bool,
     zone: Vec<u8>,
     /// The peer addresses of all members' nodes.

@@ -1,4 +1,7 @@
-//! The report with which a node answers each poll of a proxy (docs/formats/proxy.md).
+//! The report with which a node answers each poll of a proxy.
+//!
+//! It is a [`Report`], an [`Appendix`], a [`Migration`] and a [`RegionState`] in postcard, so the
+//! order of their fields is part of the protocol. The last two can be absent.
 
 use std::sync::Arc;
 
@@ -30,14 +33,18 @@ pub struct Report {
     pub(super) cluster: ClusterId,
     /// The id of the control plane. Nodes that are linked by REPLICAOF each have their own.
     pub(super) control_cluster: Option<ClusterId>,
+    /// The region id in its session tokens.
     pub(super) region: RegionId,
     pub(super) zone: Vec<u8>,
+    /// Each is capped at the link's protocol version.
     pub(super) levels: Levels,
+    /// The proxy checks this and the next two fields at its start.
     pub(super) is_leaderless: bool,
     pub(super) has_renames: bool,
     pub(super) databases: u8,
+    /// It is an unsharded follower that is streaming and may be read.
     pub(super) serves_reads: bool,
-    /// Present if the cluster is managed and its state has changed.
+    /// Present if the cluster is managed: in a link's first report, and after each change.
     pub(super) control: Option<ControlUpdate>,
     /// Present if the node leads and holds its lease.
     pub(super) leading: Option<Leading>,
@@ -47,7 +54,7 @@ pub struct Report {
     /// It follows the appendix, unless it is empty and last.
     #[serde(skip)]
     pub(super) migration: Migration,
-    /// It comes last, from the leader of a region on a link of the current level.
+    /// It comes last, from the leader of a region on a link of level 6.
     #[serde(skip)]
     pub(super) region_state: Option<RegionState>,
 }
@@ -104,12 +111,13 @@ impl Migration {
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Appendix {
-    /// The number of regions, or of a key's replicas.
+    /// The number of regions or of a key's replicas, against which the proxy checks CONSISTENCY R
+    /// and W.
     pub(super) replicas: Option<usize>,
     member: Option<Member>,
     /// Present if the proxy has asked for them, and the node serves data.
     pub(super) figures: Option<Figures>,
-    /// [`History::homes`], if the report has a history.
+    /// [`History::homes`], if the report has a history and there has been a rule.
     homes: Option<Directory>,
     /// [`History::alternates`], if the report has a history.
     alternates: Vec<Vec<u8>>,
@@ -120,6 +128,7 @@ pub(super) struct ControlUpdate {
     /// The number of disaster recoveries, and the index of the last applied entry.
     pub(super) version: (u64, u64),
     pub(super) voters: SortedSet<NodeId>,
+    /// The cluster state, encoded as in a control snapshot (docs/formats/control.md).
     pub(super) state: Vec<u8>,
 }
 
@@ -134,13 +143,16 @@ pub(super) struct Leading {
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct History {
+    /// The epoch table. It is empty until the leader has committed a record in its epoch.
     pub(super) epochs: Vec<EpochEntry>,
+    /// The stored ACL users as a catalog note (docs/formats/record.md), or empty.
     pub(super) users: Vec<u8>,
     /// The name and rules of each user from `aclfile`.
     pub(super) file_users: Vec<(Vec<u8>, Vec<u8>)>,
     /// The hash of `requirepass`.
     pub(super) password: Option<Vec<u8>>,
-    /// The hashes of the passwords that count as `requirepass`. They are sent in the appendix.
+    /// The hashes of `requirepass-alternate`, and of both passwords without final line breaks. They
+    /// are sent in the appendix.
     #[serde(skip)]
     pub(super) alternates: Vec<Vec<u8>>,
     /// The rules of homed keys. They are sent in the appendix.

@@ -1,5 +1,15 @@
 //! Limits how often a command is forwarded between regions or leaderless nodes.
 //!
+//! A region's leader or a leaderless node forwards a stream's commands only if the stream's header
+//! grants it hops:
+//! * With 3, it routes them like those of its own clients. A leaderless node's follower or proxy
+//!   grants that, and so does a region's for conditional commands with quorums.
+//! * With 2 or 1, it sends conditional commands on to the primary. A member grants one less than it
+//!   has received when the primary has been silent for 2.75 s, or the session orders its commands
+//!   across zones.
+//! * With none, it runs them or answers NOTDONE. An unrecorded stream from its own follower counts
+//!   as 3.
+//!
 //! Invariants:
 //! * A stream between two members has fewer hops left than the session that opened it, so no
 //!   command travels in a loop.

@@ -2,7 +2,8 @@
 //! replies.
 //!
 //! Invariant: the answer is final. The stream is closed first, and the answer waits until the log
-//! that it describes is committed.
+//! that it describes is committed and its provisional records are decided. If one of those is void,
+//! the answer is an error. `event_loop::forward::inquiry` describes the protocol.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,7 +21,7 @@ use crate::mail::Mail;
 use crate::node::Node;
 use crate::table::Entry;
 
-/// What it means that the log lacks a write (docs/formats/forward.md).
+/// What it means that the log lacks a write. The reply to SESSION OUTCOME holds the discriminant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Absence {
     /// The write can still appear in this history.

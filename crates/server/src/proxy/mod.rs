@@ -1,5 +1,7 @@
-//! The threads at both ends of proxy links (docs/formats/proxy.md). The decisions are in
+//! The threads at both ends of proxy links. The protocol and its decisions are in
 //! `trefoil_node::proxy`.
+//!
+//! Either end closes a link after waiting 5 seconds for a message, or 1 second to write one.
 
 mod answer;
 mod watch;
@@ -15,7 +17,7 @@ use crate::carrier::now;
 pub(crate) use answer::answer_proxies;
 pub(crate) use watch::watch_cluster;
 
-/// A report can hold all ACL users.
+/// The longest message in either direction. A report can hold all ACL users.
 const REPORT_BYTES_MAX: usize = 256 << 20;
 
 /// Runs one end of a link on this thread, until it closes the link or fails.

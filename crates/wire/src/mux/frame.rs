@@ -1,4 +1,7 @@
-//! The frame format, which docs/formats/forward.md describes.
+//! The frames of a forwarding link: a `u8` kind, a `u64` stream id, a `u32` length and the payload.
+//!
+//! Integers are little-endian. A frame for an unknown stream is ignored, and any other violation
+//! closes the link.
 
 use super::{ProtocolError, StreamId};
 
@@ -6,12 +9,22 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
+    /// Starts a stream, and holds its header. Only the dialer sends it, with increasing ids. The
+    /// listener may then send [`super::WINDOW_BYTES`], and the dialer has no credit yet.
     Open = 1,
+    /// Uses up credit. A command or a reply can span frames.
     Data = 2,
+    /// Adds a `u32` of bytes to the credit, which must not exceed [`super::WINDOW_BYTES_MAX`]. The
+    /// listener's first one accepts the stream.
     Credit = 3,
+    /// The sender has no more data, but still reads. It has no payload.
     Finish = 4,
+    /// Ends or refuses the stream, and holds the reason in UTF-8.
     Close = 5,
+    /// A few bytes beside the data. It needs no credit, and replaces the stream's previous mark.
     Mark = 6,
+    /// Has stream id 0 and no payload, and needs protocol version 6. Both ends send them if the
+    /// dialer's first frame is one.
     Heartbeat = 7,
 }
 

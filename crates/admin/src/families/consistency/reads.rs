@@ -1,5 +1,10 @@
 //! Client-side caching of forwarded commands: SESSION READS reports the keys that a script has
 //! read, and SESSION AUTHOR names the writer.
+//!
+//! A node sends `SESSION AUTHOR id` for a client that tracks keys with NOLOOP, and id 0 to end
+//! that. In every mode, the client's effects then end with effect 37 and that id, so its node can
+//! skip their invalidations. A node that lacks the keys follows them on a stream with
+//! `CLIENT TRACKING ON BCAST NOLOOP`, where each key has its little-endian `u64` author appended.
 
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, Traits, parse_u64,

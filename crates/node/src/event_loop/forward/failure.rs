@@ -83,7 +83,8 @@ pub(super) fn dispositions(commands: &[(Stage, bool)], tries_again: bool) -> Vec
 }
 
 impl LaneFailure {
-    /// Classifies the reason for which a stream was closed. Wrong credentials stay wrong.
+    /// Classifies the reason for which a stream was closed. The commands are not retried if it
+    /// starts with NOAUTH, WRONGPASS or ERR: wrong credentials stay wrong.
     pub(super) fn of_close(reason: String) -> LaneFailure {
         let is_final =
             matches!(Code::of(&reason), Some(Code::NoAuth | Code::WrongPass | Code::Err));

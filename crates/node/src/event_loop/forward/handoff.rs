@@ -8,8 +8,14 @@
 //! that the region has acknowledged, to any client. They can be repeated, so a failure just asks
 //! again.
 //!
-//! A majority home can add its claim to its token. This region's leader then confirms the replies,
-//! which spares the home a round trip of its own (ADR 88).
+//! On the stream, a batch starts with `SESSION RESUME` and the token of this region's leader, for
+//! which the home waits up to `leader-wait`. It ends with `SESSION TOKEN`. A lane has handoffs once
+//! the cluster has a default home, which needs feature level 6.
+//!
+//! A majority home can add its claim to its token, as `@timestamp@origin` in decimal. This region's
+//! leader then confirms the replies, which spares the home a round trip of its own (ADR 88). If the
+//! leader answers [`Refusal::HomeDeposed`] instead, an [inquiry](super::inquiry) asks the home for
+//! the outcome.
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_replication::single_leader::Token;

@@ -1,8 +1,13 @@
 //! Lets a forwarded pop outlive the leaderless primary on which it is blocked (ADR 62).
 //!
-//! The primary keeps telling the client's node up to which timestamp the pop is idle. If the stream
-//! fails, that node sends the pop again with the last such mark, and the next primary runs it only
-//! if the keys have not changed since (`worker::outage`).
+//! When the pop blocks, and then every second, the primary tells the client's node up to which
+//! timestamp it is idle. A node that relays the pop passes each mark on, and closes the stream if
+//! the pop may have run.
+//!
+//! If the stream fails, the client's node sends the pop again, after `SESSION IDLE member time pop`
+//! with the last mark. The next primary runs it only if it knows that the member has not changed
+//! the keys since or, if it is that member, that the attempt has ended without an element.
+//! Otherwise it answers `-UNKNOWN` (`worker::outage`).
 //!
 //! Invariant: each attempt can run on one member only, which its marks name. So a node that relays
 //! a pop never sends it a second time, and leaves that to the client's node.
@@ -20,13 +25,17 @@ use crate::node::Node;
 use crate::session::{ForwardedRequest, IdleMark};
 use crate::waiters::State;
 
-/// The payload of a Mark frame on a stream that is not recorded (docs/formats/forward.md).
+/// An [`IdleMark`] as the postcard payload of a Mark frame, on a stream that is not recorded.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct IdleFrame {
     /// The bytes of replies before that of the blocked pop, which identify it.
     replied: u64,
+    /// The primary's member number.
     member: u32,
+    /// The primary's id for this attempt, which is at least a timestamp of its clock. So it is too
+    /// large for the length of a token, which tells this frame from a recorded stream's mark.
     pop: u64,
+    /// A timestamp of the primary. No record up to it has served the pop.
     until: u64,
 }
 

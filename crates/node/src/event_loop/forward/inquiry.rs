@@ -1,5 +1,16 @@
 //! Recovers the replies to writes whose lane has failed, by asking the current leader (ADR 50).
 //!
+//! This takes a *recorded* stream, whose target logs each write's reply ([`crate::journal`]):
+//!
+//! 1. Both ends number the stream's commands from 0. An empty line from the dialer is no command.
+//!    It says that the dialer has all replies so far.
+//! 2. The target sends a [`Mark`](crate::journal::Mark) in postcard before its first credit, and a
+//!    new one each second while its log grows. A leaderless node sends none, and logs no replies.
+//! 3. Where a client would get `-UNKNOWN`, the target closes the stream without a reply.
+//! 4. After a failure, the dialer sends `SESSION OUTCOME stream first token slot-map` on a new
+//!    stream, with the number of its first unsettled command and the fields of a mark that covers
+//!    it. The client's `CONSISTENCY W` comes first, so that the [`Answer`] waits for that quorum.
+//!
 //! The logged replies are then relayed as if the lane had delivered them, and the lane fails once
 //! more, with the certainty that its remaining commands have not run. If no leader answers, its
 //! writes end in `-UNKNOWN`. For a consumer, the inquiry lasts as long as the outage.
@@ -51,12 +62,14 @@ pub(super) struct Inquiry {
     failed_ms: u64,
 }
 
-/// The reply to SESSION OUTCOME.
+/// The reply to SESSION OUTCOME: an array of the token, `absence` and `next`, and then the number
+/// and the reply of each logged command.
 struct Answer {
+    /// The end of the search. In a region it has the version vector, for a handoff.
     token: Vec<u8>,
     position: Position,
     absence: Absence,
-    /// The commands before this number have run.
+    /// The number after the last command with a record. The commands before it have run.
     next: u64,
     /// Sorted by number.
     replies: Vec<(u64, Vec<u8>)>,

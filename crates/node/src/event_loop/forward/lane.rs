@@ -71,8 +71,9 @@ pub(super) struct Context {
     /// Restricts keyspace scans, unless it is empty.
     pub(super) within: Shards,
     /// SESSION ROUTING FORWARD, which lets a command name several slots and SCAN cross shards.
+    /// REDIRECT undoes it. In neither mode does the target redirect a command or forward it again.
     pub(super) spans_shards: bool,
-    /// SESSION AUTHOR, which attributes the writes to a NOLOOP client.
+    /// SESSION AUTHOR, which attributes the writes to a NOLOOP client. 0 ends that.
     pub(super) author: u64,
 }
 

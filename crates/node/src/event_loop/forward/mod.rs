@@ -4,6 +4,15 @@
 //! lanes at once. Only the lane that owes the oldest reply is read, which restores request order;
 //! the other lanes' replies wait in their flow-control windows.
 //!
+//! The remote session starts in database 0 with RESP2. This node adds commands of its own: those
+//! that set the [`Context`], and a `SESSION RESUME` before a session's first command, so that the
+//! leader refuses a session whose writes it lacks. They have their original names, which the target
+//! accepts outside a transaction whatever `rename-command` says. If one that sets the context
+//! fails, or `SESSION RESUME` or MULTI does, the target closes the stream after the error.
+//!
+//! The target declines commands with [`NOT_DONE`](crate::worker::NOT_DONE). It also sends marks
+//! beside the replies: see [`inquiry`], [`idle`] and [`pause`].
+//!
 //! Invariants:
 //! * Nothing is sent before the target has accepted the stream, and a command that was not sent
 //!   whole has not run.

@@ -1,7 +1,8 @@
 //! Lets a forwarded command wait out CLIENT PAUSE on its target, as a direct client would.
 //!
-//! At each tick, the target marks the streams whose commands its pause holds. Such a mark restarts
-//! `forward-timeout`, which therefore still ends the wait for a target that hangs or is cut off.
+//! At each tick, ten times a second, the target marks the streams whose commands its pause holds.
+//! Such a mark restarts `forward-timeout`, which therefore still ends the wait for a target that
+//! hangs or is cut off.
 
 use super::super::EventLoop;
 use super::super::connection::Connection;
@@ -9,8 +10,8 @@ use super::inbound::next_mark;
 use crate::journal::Mark;
 use crate::node::Node;
 
-/// Follows a recorded stream's mark, or is the whole mark on any other stream. A reader that does
-/// not know it ignores it.
+/// Follows a recorded stream's mark, or is the whole mark on any other stream. A node of release
+/// 0.5.0 ignores it.
 const PAUSED: &[u8] = &[1];
 
 /// Whether a mark says that the stream's next command is paused.

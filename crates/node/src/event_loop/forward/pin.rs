@@ -2,6 +2,10 @@
 //!
 //! Instead of blocking, the target replies with the positions that those mean. The client's node
 //! sends the read again with them, so it knows them even if the target then fails.
+//!
+//! This applies to XREAD and DOC.READ from protocol version 6. The reply is a simple string with
+//! spaces between the positions. A node that relays the read passes it on, unless its own dialer
+//! has version 5.
 
 use super::super::connection::Connection;
 use super::cancel::Cancel;

@@ -1,5 +1,8 @@
 //! A client's SESSION RESUME that a proxy forwards. Nothing else is in flight with it.
 //!
+//! The leader gets the tokens with a timestamp or a version vector (`t2`). Its refusal of such a
+//! token leaves the stream open, unlike that of a node's own token.
+//!
 //! Invariant: the session forgets its lost positions only when the client is certain to get OK.
 
 use trefoil_clock::Position;

@@ -1,7 +1,10 @@
-//! Carries the questions and answers of a census between nodes (docs/formats/forward.md).
+//! Carries the questions and answers of a census between nodes.
 //!
 //! A leader cannot always dial its followers, so each follower opens a stream on which both ends
 //! ask. Leaders open streams to their peers on demand.
+//!
+//! A follower answers for itself, and a peer also for its followers. A leader that its follower
+//! asks answers for itself, its other followers, and its peers with their followers.
 //!
 //! Invariants: answers have the order of their questions. A question never returns to the node that
 //! asked it, so each node is counted once.
@@ -23,7 +26,7 @@ use crate::node::pubsub::Neighbor;
 
 #[derive(Serialize, Deserialize)]
 enum Message {
-    /// The listener has accepted the stream, and includes it in each census from now on.
+    /// The listener's first message. It includes the stream in each census from now on.
     Accepted,
     Question(Query),
     Answer(Tally),

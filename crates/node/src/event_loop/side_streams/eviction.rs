@@ -1,4 +1,4 @@
-//! Carries read reports and eviction requests to other nodes (docs/formats/forward.md).
+//! Carries read reports and eviction requests to other nodes.
 //!
 //! There is one stream per node, which is opened on demand and times out when idle. Each message is
 //! answered, so that a dead stream is noticed. Nothing is sent twice.
@@ -24,20 +24,23 @@ use crate::worker::Worker;
 /// A list with its length, the message's number and a flag.
 const MESSAGE_BYTES_MAX: usize = KeyList::BYTES_MAX + 5;
 
-/// Both hold an encoded [`KeyList`].
+/// A message from the dialer. Both hold an encoded [`KeyList`], and a malformed or oversized one
+/// closes the stream.
 #[derive(Serialize, Deserialize)]
 enum Message {
-    /// Clients have read these keys.
+    /// Clients have read these keys. The receiver passes a follower's reads on.
     Reads(Vec<u8>),
-    /// The sender needs memory, and the receiver is the home of these keys. `is_volatile` says that
-    /// the sender evicts only keys with a deadline.
+    /// The sender, a region's leader, needs memory, and the receiver is the home of these keys.
+    /// `is_volatile` says that the sender evicts only keys with a deadline.
     Evict { is_volatile: bool, keys: Vec<u8> },
 }
 
+/// The receiver sends one for each message, in order.
 #[derive(Serialize, Deserialize)]
 enum Answer {
+    /// The receiver has skipped any keys that it lacks or may not evict.
     Done,
-    /// The receiver does not evict such keys now.
+    /// The receiver does not lead, takes no writes, or has no policy that covers the sender's.
     Declined,
 }
 

@@ -20,7 +20,8 @@ const REOPEN_MS: u64 = 200;
 const PLAN_INTERVAL_MS: u64 = 20;
 const WARNING_INTERVAL_MS: u64 = 10_000;
 
-/// The silence after which a stream fails (docs/formats/forward.md).
+/// The silence after which a stream is closed. A census stream counts it only while a question is
+/// open.
 pub(super) fn timeout_ms(stream: &SideStream) -> u64 {
     match stream.purpose {
         // Each timeout allows for the nodes that the other end has to ask in turn.

@@ -1,9 +1,18 @@
-//! The protocols that use forwarding links for something other than a client's commands
-//! (docs/formats/forward.md).
+//! The protocols that use forwarding links for something other than a client's commands.
 //!
 //! Each protocol says which streams it needs and what they carry. A [`Keeper`] opens them and
 //! handles their failures. Only the first worker dials, and any worker accepts. Times are on the
 //! monotonic clock.
+//!
+//! The streams log in as `default`. If the credential is a password, that user needs a permission:
+//!
+//! | Protocol | Permission |
+//! |---|---|
+//! | [`bus`], for presence | To publish each message |
+//! | [`census`] | `PUBSUB CHANNELS` |
+//! | [`events`] | `PSUBSCRIBE *`. Without it, a follower or proxy gets what the source selects. |
+//! | [`eviction`] | `DEL` on all keys |
+//! | [`messages`] | To publish each message; the others are dropped |
 
 mod bus;
 mod census;

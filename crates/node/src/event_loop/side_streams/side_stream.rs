@@ -1,6 +1,7 @@
 //! One end of a side protocol's stream: its buffers, and how long the other end has been silent.
 //!
-//! A message is a `u64` length and a postcard value. The bus writes RESP instead.
+//! A message is a little-endian `u64` length and a postcard value, so the order of its fields and
+//! variants is part of the protocol. The bus writes RESP instead.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};

@@ -14,7 +14,11 @@ use crate::worker::{Flow, Worker};
 
 /// The error code that tells a forwarding node that neither this command nor any later one was
 /// executed. An optional session token gives a committed position that covers all earlier replies.
-/// During a cutover, the error for the client follows the token.
+///
+/// A node sends it when it no longer leads, does not own the command's slot, or is not the home of
+/// its keys. A node that `trefoil migrate` has fenced sends `-NOTDONE token error`, and so does a
+/// leaderless node or a home that the migration has yet to open. The client gets that error if no
+/// retry succeeds.
 pub const NOT_DONE: &str = "NOTDONE";
 
 /// How long forwarded commands wait while this node has no contact with a majority, in

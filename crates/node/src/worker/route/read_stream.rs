@@ -4,6 +4,14 @@
 //! NOTDONE, and the proxy asks the leader. So the stream never forwards or fails a client's
 //! command. The web console uses the same kind of stream to ask any node about itself, and a
 //! leader to read changes that its own log lacks.
+//!
+//! Besides reads, a proxy sends HELLO, SELECT, `SESSION TOKEN`, `SESSION RESUME` with the position
+//! that later reads must reflect, and `CONSISTENCY SESSION`, after which the follower probes the
+//! leader before the next read. A follower of release 0.5.0 refuses the last one.
+//!
+//! The follower answers NOTDONE and closes the stream if it does not reach the position within
+//! `session-wait`, has lost its leader or changed its role, or gets any other command. The
+//! console's commands have [`Traits::DESCRIBES_NODE`], and run in any role.
 
 use trefoil_commands::Traits;
 use trefoil_replication::single_leader::Token;

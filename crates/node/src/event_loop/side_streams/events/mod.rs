@@ -1,7 +1,14 @@
-//! Carries keyspace events to the nodes whose subscribers want them (docs/formats/forward.md).
+//! Carries keyspace events to the nodes whose subscribers want them.
 //!
-//! The node with the subscribers opens a stream to each source, and repeats its [`Want`] once a
-//! second. The source confirms it each time, so both ends notice a dead stream.
+//! The node with the subscribers opens a stream to each source, and sends its [`Want`] once a
+//! second and after a change. The source confirms it each time, so both ends notice a dead stream.
+//! The source closes the stream when its role changes or it cannot send every event.
+//!
+//! A peer gets only the events that the source raises. A follower or proxy also gets those that the
+//! source receives and, unless it is the proxy of a leaderless cluster, those that the source's own
+//! flags select. A source of release 0.5.0 sends the latter as published messages instead.
+//!
+//! Flags are the bits of [`trefoil_config::event_classes`].
 
 mod continuity;
 mod feeds;
@@ -21,9 +28,12 @@ pub(in crate::event_loop) const NOT_PERMITTED: &str =
 /// A message from a source.
 #[derive(Serialize, Deserialize)]
 enum Message {
-    /// The source sends the events in `want` from now on. `flags` are its own.
+    /// The source sends the events in `want` from now on. `flags` are its own, and it confirms
+    /// again when they change. A request for no shard is confirmed after the last event, and the
+    /// dialer then closes the stream.
     Confirmed { want: Want, flags: u64 },
-    /// An event, which the source has raised when its log ended at `after`.
+    /// An event, which is sent once its record is committed. A follower publishes it when it has
+    /// applied the source's log up to `after`, which may be 0.
     Event { after: Lsn, notice: Notice },
 }
 

@@ -25,22 +25,27 @@ const HEARTBEAT_MS: u64 = 1_000;
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Interest {
     Nothing,
-    /// Those of the other end's clients, followers and proxies, and others after a failure.
+    /// Those of the other end's clients, followers and proxies. It also sends the others when the
+    /// stream starts, and after it has lost one of its sources.
     Direct,
     All,
 }
 
 #[derive(Serialize, Deserialize)]
 enum Frame<M> {
-    /// The first frame. `has` is the sender's version vector.
+    /// The first frame. `log_end` is the sender's last LSN, and `has` its newest id of each origin.
     Hello { cluster: ClusterId, origin: u64, interest: Interest, log_end: Lsn, has: Vec<Id> },
     /// Messages with their ages in milliseconds. A follower delivers them after this record.
     Batch { after: Lsn, messages: Vec<(u32, M)> },
-    /// Acknowledges the batches so far, and serves as the heartbeat.
+    /// Acknowledges the batches since the last one, with the newest id of each of their origins.
+    /// Each end also sends one every second, as its heartbeat. `is_sole_holder` says that the
+    /// sender answers publishers before another process has their messages.
     Ack { has: Vec<Id>, is_sole_holder: bool },
     /// The messages from before the stream have been sent.
     CaughtUp,
-    /// A batch for another region, which delivers it once it has merged the vector `writes`.
+    /// Replaces `Batch` between regions from feature level 6. `writes` is the sender's version
+    /// vector, encoded as in a record. The receiver delivers and acknowledges this batch, and all
+    /// later ones, only once it has merged that vector and committed the result.
     CausalBatch { writes: Vec<u8>, messages: Vec<(u32, M)> },
 }
 

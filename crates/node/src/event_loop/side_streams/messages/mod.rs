@@ -1,4 +1,4 @@
-//! Opens and drives a worker's message streams (docs/formats/forward.md).
+//! Opens and drives a worker's message streams, whose frames are in [`exchange`].
 //!
 //! A follower or proxy dials its leader once it has had a subscriber or a publisher, and messages
 //! flow both ways. A leader dials the peers that it sends to.

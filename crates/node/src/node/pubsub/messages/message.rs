@@ -1,4 +1,6 @@
-//! A published message as it travels between processes (docs/formats/forward.md).
+//! A published message as it travels between processes, encoded with postcard.
+//!
+//! [`Content`] is also stored in the log (docs/formats/record.md).
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use trefoil_clock::ShardId;
@@ -29,7 +31,7 @@ pub(crate) struct Message {
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Body {
     Published(Content),
-    /// Stands for messages that can no longer be delivered.
+    /// Stands for the origin's messages up to this id that can no longer be delivered.
     Lost,
 }
 
@@ -44,7 +46,8 @@ pub(crate) struct Content {
 }
 
 impl Id {
-    /// The origin of a process's messages. Its low bits are 0, or name the shard of its SPUBLISH.
+    /// The origin of a process's messages. It is random, except that its low 12 bits are 0 for
+    /// PUBLISH, and name the shard for SPUBLISH.
     pub(crate) fn origin_of(nonce: u64, kind: Kind, shard: ShardId) -> u64 {
         let scope = if kind == Kind::Shard { u64::from(shard.0) % SCOPE_MASK + 1 } else { 0 };
         nonce & !SCOPE_MASK | scope
