@@ -235,7 +235,6 @@ impl Connection {
         let deadline = Instant::now() + timeout;
         let mut request = Vec::new();
         encode_command(&mut request, words);
-        lock(&self.stream).socket().set_read_timeout(Some(timeout))?;
         lock(&self.stream).write_all(&request)?;
         self.checked_reply(deadline, ANSWER_BYTES_MAX)
     }
