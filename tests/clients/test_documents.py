@@ -1,4 +1,4 @@
-"""COMPATIBILITY.md names every command that the server has, and no other."""
+"""The command reference names every command that the server has, and COMPATIBILITY.md no other."""
 
 import pathlib
 import re
@@ -8,7 +8,7 @@ import pytest
 pytestmark = pytest.mark.trefoil
 
 PAGE = pathlib.Path(__file__).parents[2] / "COMPATIBILITY.md"
-ROWS = ("yes", "with a difference, see below", "ours")
+ROWS = ("with a difference, see below", "ours")
 
 
 def commands_on_the_page():
@@ -20,5 +20,6 @@ def test_the_page_lists_the_commands_that_there_are(client):
     listed = commands_on_the_page()
     assert len(listed) == len(set(listed))
     names = {name.decode().upper() for name in client.command_list() if b"|" not in name}
-    assert set(listed) == names
+    assert set(listed) < names
+    assert set(re.findall(r"^\* `([A-Z_.]+)", (PAGE.parent / "docs/COMMANDS.md").read_text(), re.MULTILINE)) == names
 

@@ -19,9 +19,16 @@ Without a command, it starts one node on 127.0.0.1:6379 that keeps its data in `
 Arguments are listed in their order: `<NAME>` is required, and `[NAME]` is optional. A command with required options has a usage line that shows them.
 
 ## Commands
-";
 
-const SHARED: &str = "
+| To | Use |
+|---|---|
+| Run a process | [`server`](#trefoil-server), [`witness`](#trefoil-witness), [`proxy`](#trefoil-proxy), [`memcached`](#trefoil-memcached) |
+| Inspect a cluster | [`status`](#trefoil-status), [`console`](#trefoil-console), [`healthcheck`](#trefoil-healthcheck), [`key`](#trefoil-key), [`top`](#trefoil-top) |
+| Start or change a cluster | [`cluster`](#trefoil-cluster), [`failover`](#trefoil-failover), [`keyspace`](#trefoil-keyspace), [`home`](#trefoil-home), [`region`](#trefoil-region), [`config`](#trefoil-config) |
+| Recover from a failure | [`diverged`](#trefoil-diverged), [`receipts`](#trefoil-receipts), [`repair`](#trefoil-repair), [`scrub`](#trefoil-scrub), [`log`](#trefoil-log) |
+| Move data | [`backup`](#trefoil-backup), [`import`](#trefoil-import), [`export`](#trefoil-export), [`changes`](#trefoil-changes), [`migrate`](#trefoil-migrate), [`convert`](#trefoil-convert) |
+| Measure speed, or generate completions | [`bench`](#trefoil-bench), [`generate`](#trefoil-generate) |
+
 ## Exit codes
 
 | Code | Meaning |
@@ -67,11 +74,12 @@ pub(super) fn markdown(trefoil: Command) -> String {
     connection.build();
     let connection = visible_arguments(&connection);
 
-    let mut text = format!("{INTRODUCTION}{}{SHARED}\n", command_table(&trefoil));
+    let mut text = format!("{INTRODUCTION}\n");
     text.extend(connection.iter().map(|it| item(it)));
     for command in trefoil.get_subcommands() {
         let shared = shared_options(command, &connection);
         let name = command.get_name();
+        assert!(INTRODUCTION.contains(&link(command)), "the table of commands lacks `{name}`");
         text.push_str(&section(command, "##", &connection, (name, &[])));
         if !shared.is_empty() {
             text.push_str(&format!("\n### Shared `{name}` options\n"));
@@ -180,15 +188,6 @@ fn visible_arguments(command: &Command) -> Vec<&Arg> {
     command.get_arguments().filter(|it| !it.is_hide_set() && it.get_id() != "help").collect()
 }
 
-fn command_table(trefoil: &Command) -> String {
-    let mut text = String::from("\n| Command | Purpose |\n|---|---|\n");
-    for command in trefoil.get_subcommands() {
-        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-        text.push_str(&row(&[&link(command), &prose(&sentence(&about))]));
-    }
-    text
-}
-
 /// One list of the arguments without a help heading and of `links`, then one for each heading.
 fn argument_lists(arguments: &[&Arg], links: &str) -> String {
     let mut headings = vec![None];
@@ -241,11 +240,6 @@ fn split_default(help: &str) -> (String, String) {
         Some((format!("{before}{after}"), default.to_string()))
     });
     parts.unwrap_or_else(|| (help.to_string(), String::new()))
-}
-
-fn row(cells: &[&str]) -> String {
-    let cell = |text: &&str| text.replace('|', "\\|").replace("\n\n", " ").replace('\n', " ");
-    format!("| {} |\n", cells.iter().map(cell).collect::<Vec<String>>().join(" | "))
 }
 
 fn code_block(lines: &[&str]) -> String {
@@ -301,7 +295,6 @@ mod tests {
     #[test]
     fn options_become_code_and_markup_stays_text() {
         assert_eq!(prose("With --wait: '*' or `a --b *`"), "With `--wait`: '\\*' or `a --b *`");
-        assert_eq!(row(&["`A|B`", "one\n\ntwo"]), "| `A\\|B` | one two |\n");
     }
 
     #[test]

@@ -151,10 +151,8 @@ fn provenance(section: Section, record: &Record, records: &[Record]) -> String {
     let mean = loads.clone().sum::<f64>() / record.rounds(section) as f64;
     let peak = loads.fold(0.0, f64::max);
     if mean > BUSY_CORES || peak > BUSY_CORES_PEAK {
-        text += &format!(
-            "\n\n**The machine was not idle:** other processes or a hypervisor took {mean:.2} \
-             cores, and {peak:.2} in the worst round."
-        );
+        text +=
+            &format!("\n\n**Other load** took {mean:.2} cores, and {peak:.2} in the worst round.");
     }
     for failure in record.failures.iter().filter(|failure| failure.section == section) {
         text += &format!("\n\n**This sample failed and is missing:** {}.", failure.sample);
@@ -289,7 +287,10 @@ mod tests {
             let part = text.split("\n## ").find(is_its).expect("every section has its heading");
             let is_new = section == Section::Fsync;
             assert_eq!(part.contains("111"), !is_new, "{part}");
-            assert_eq!(["third build", "333", "not idle"].map(|it| part.contains(it)), [is_new; 3]);
+            assert_eq!(
+                ["third build", "333", "Other load** took"].map(|it| part.contains(it)),
+                [is_new; 3]
+            );
         }
     }
 
@@ -306,9 +307,11 @@ mod tests {
 
     #[test]
     fn the_page_says_when_the_machine_was_busy_or_the_sweep_was_not_run() {
-        assert!(page_of(&[1.0], 0.5).text.contains("not idle"));
+        assert!(page_of(&[1.0], 0.5).text.contains("Other load** took"));
         let idle = page_of(&[1.0], 0.01);
-        assert!(!idle.text.contains("not idle") && idle.text.contains("sweep was not run"));
+        assert!(
+            !idle.text.contains("Other load** took") && idle.text.contains("sweep was not run")
+        );
         assert_eq!(idle.plots.len(), 1);
     }
 

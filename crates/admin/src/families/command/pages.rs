@@ -110,9 +110,8 @@ fn is_ours(name: &str) -> bool {
 
 /// Generates the table in COMPATIBILITY.md.
 fn compatibility() -> String {
-    let is_plain = |name: &str| !DIFFERENT.contains(&name) && !is_ours(name);
     let rows = [
-        ("yes", names(is_plain)),
+        ("yes", "Every command of the reference that is not listed below".to_owned()),
         ("with a difference, see below", names(|name| DIFFERENT.contains(&name))),
         ("ours", names(is_ours)),
         ("never", NEVER.to_owned()),
