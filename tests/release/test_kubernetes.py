@@ -1,6 +1,16 @@
 """The Helm chart, against a real API server and real controllers. kubelet.py runs the Pods.
 
 Each test runs this file again in private namespaces, with the name of a scenario.
+A failed test prints the end of each pod's log, and keeps its temporary folder. To run one scenario:
+
+    cargo xtask peers --kubernetes
+    SERVER_UNDER_TEST=$PWD/target/debug/trefoil target/peers/venv/bin/python -m pytest -n 0 \\
+        tests/release/test_kubernetes.py -k scaling:leaderless
+
+These tests and the image's need the Debian packages buildah and iptables, and etcd, kube-apiserver,
+kube-controller-manager and docker-compose from conda-forge or PATH.
+
+kubelet.py and the kube_*.py files stand in for a node. Extend them when the chart uses another field of a Pod.
 """
 
 import base64

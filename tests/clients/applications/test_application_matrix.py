@@ -2,6 +2,10 @@
 
 The second tier has a sample with every application but those in Java and Go, and the third tier has the rest.
 The selected cells of a topology share one cluster and one kill, which the first of their tests runs.
+
+The applications run before and during the kill, without the node, and after its return. Only work that starts between
+the last burst before the kill and the application's recovery may fail or be lost, and only in cells that are not
+"Exact".
 """
 
 import json

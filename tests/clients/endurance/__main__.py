@@ -1,4 +1,15 @@
-"""Runs a mixed workload with snapshots and restarts, and fails on unbounded growth, a crash or an unexpected error."""
+"""Runs a mixed workload with snapshots and restarts, and fails on unbounded growth, a crash or an unexpected error.
+
+A run fails if:
+
+* RSS, disk, descriptors or threads keep growing after a warm-up. RSS counts only anonymous memory, and on the one node
+  that is restarted only the disk is checked. verdict.py defines growth and settled RSS.
+* A node panics, exits, drops a connection or does not answer for a minute.
+* An error is unexpected, or more than 1% of the commands get a retryable error outside restarts.
+* No node fills up, or the run has fewer than four cycles (exit status 3).
+* With --require-targets, settled RSS exceeds 1.25 times maxmemory plus 30 MB, or peak RSS exceeds the limit from which
+  that maxmemory would be derived.
+"""
 
 import argparse
 import math
@@ -37,7 +48,12 @@ def setting(text: str) -> tuple[str, str]:
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser("cargo xtask endurance", description=__doc__, allow_abbrev=False)
+    parser = argparse.ArgumentParser(
+        "cargo xtask endurance",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
     add, length = parser.add_argument, parser.add_mutually_exclusive_group().add_argument
     add("--topology", nargs="+", action="extend", choices=TOPOLOGIES, help="run these in turn (default: all)")
     length("--minutes", type=float, default=15, help="length of each run (default: %(default)s)")

@@ -2,6 +2,10 @@
 
 In each cell every client gets true answers while the fault lasts, the clients of the sound nodes resume if those
 are a majority, and `trefoil status` names the cause.
+
+Each node runs in a network namespace of its own, behind a router. Clients on all nodes count, read, and push and pop
+jobs. A command counts as hung after 45 s. Only a pop that is in doubt on a node that is cut off may wait for the
+fault to end.
 """
 
 import contextlib

@@ -2,6 +2,10 @@
 Prometheus must alert too, and critically if the cluster is down.
 
 The states are in the package `alerts`.
+
+One fault must give one incident, whose advice ends the alert. The walks run in plaintext, and with a password and
+TLS. Status reports `deposed`, `script-busy`, `stamps-ahead` and `syncing` under another kind here, so they are also
+checked in `trefoil_problem`.
 """
 
 import contextlib

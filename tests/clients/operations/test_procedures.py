@@ -1,4 +1,9 @@
-"""Every operator procedure under every ordinary condition, while an application runs (docs/testing.md)."""
+"""Every operator procedure under every ordinary condition, while an application runs.
+
+The procedures are those of the manual. They and the conditions are in harness/procedures. Where a condition makes a
+tool refuse, the run checks the refusal and applies its remedy. The application and two feed consumers run throughout.
+They must lose nothing, and get only the errors that each step allows.
+"""
 
 import contextlib
 import itertools

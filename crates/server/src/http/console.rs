@@ -1,4 +1,9 @@
 //! The web console's files, which are part of the binary.
+//!
+//! `crates/server/console` holds plain HTML, CSS and JavaScript modules; list a new file here.
+//! Build elements with `dom.js`, never from HTML strings. `cargo xtask test --only lint` runs
+//! eslint and checks the JSDoc types with `tsc`. `vendor/` holds unmodified files from the npm
+//! package `uplot` 1.6.32, with its MIT license.
 
 use hyper::StatusCode;
 use hyper::header::{CONTENT_SECURITY_POLICY, REFERRER_POLICY};

@@ -1,5 +1,8 @@
 //! Honest health: if the writes of a node's clients keep failing, then that node is unready or its
 //! status has an alert.
+//!
+//! The status is also tested by its claim: a healed cluster with automatic failover must replace a
+//! killed leader, and a leaderless one must keep taking writes.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
 //! Self-repair: the nodes' own checks find no mismatch, and no damage but the injected one. A whole
 //! pass repairs that damage, so the node can start again.
+//!
+//! A node forgets logged records only with a new id, a power failure, `trefoil log repair`, or as a
+//! damaged REPLICAOF leader that recovers them from its followers.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,9 @@
 //! The promises of docs/clocks.md: a wrong system clock raises an alert, and does not move a
 //! checked time unless all clocks share its error.
+//!
+//! A checked time must stay within 2 s of the true time, or of a step that all clocks have made.
+//! The cluster must heal without ACCEPT-CLOCK. Scripts cover that command, pacing, and expiry on an
+//! unchecked node.
 
 use std::collections::BTreeMap;
 

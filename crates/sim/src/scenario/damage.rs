@@ -1,4 +1,11 @@
 //! Damages the files of a machine, for the nemesis and for scripts.
+//!
+//! In each cluster mode, the seeds that are multiples of four damage files instead of losing power
+//! or disks. One machine is damaged during the other faults. After healing, all are damaged, and
+//! after one scrub pass they must restart from their own files. If a node waits or exits, the
+//! operator follows the advice in its error (`operator::damaged`).
+//!
+//! Scripts crash a node after each disk operation of a repair and of a rejoin.
 
 use trefoil_log::{BootId, Disk as _, FaultDisk, LOG_END, mirror};
 use trefoil_replica::storage::recovery::accept_loss;

@@ -3,6 +3,10 @@
 //! They run random commands on every data type, and the operations that
 //! [`merged`](crate::invariants::Act) checks. At the end, all nodes restart and must keep their
 //! data.
+//!
+//! All replicas must also end with the same data, and drop their CRDT metadata and hints. The
+//! workload runs in `merges` and in the odd seeds of `regions`, `leaderless` and `large`, which
+//! vary `n`, `fsync`, `sloppy`, and live or static membership.
 
 use trefoil_wire::resp::client::Value;
 

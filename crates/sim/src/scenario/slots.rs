@@ -3,6 +3,9 @@
 //!
 //! Each attempt to create a slot has a new name and a new stream, because an earlier one may still
 //! take effect. A run can therefore have several slots, all of which must catch up.
+//!
+//! It runs in some seeds of each cluster mode that have neither the merge nor the eviction
+//! workload. Its slots have SNAPSHOT too.
 
 use std::collections::BTreeMap;
 

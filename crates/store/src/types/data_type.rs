@@ -39,7 +39,8 @@ pub type VisitHidden<'v> = &'v mut dyn FnMut(&[u8], &[u8]);
 /// A part of a deleted value that is quick to free.
 pub type Garbage = Box<dyn Send>;
 
-/// The rules of a data type. Names and values may come from a damaged file, so no method may panic.
+/// The rules of a data type. Names and values may come from a damaged file, so no method may panic:
+/// a panic during a change aborts the node.
 pub trait DataType: Sync {
     /// The reply of TYPE.
     fn name(&self) -> &'static str;
@@ -47,7 +48,8 @@ pub trait DataType: Sync {
     /// A value without elements.
     fn create(&self) -> Box<dyn Elements>;
 
-    /// Whether a stored value may contain this element.
+    /// Whether a stored value may contain this element. It rejects whatever
+    /// [`Elements::put_element`] cannot take.
     fn is_element(&self, name: &[u8], value: &[u8]) -> bool;
 
     /// Whether a log record may contain this edit.
@@ -114,7 +116,8 @@ pub trait DataType: Sync {
 /// A value in memory.
 ///
 /// Invariant: every set of valid elements is a value, and it behaves the same in whatever order the
-/// elements were put. Merging relies on this, because it does not know what elements mean.
+/// elements were put. Merging relies on this, because it does not know what elements mean, and can
+/// keep any combination of concurrent writes.
 pub trait Elements: Any + Debug + Send + Sync {
     /// The value's type.
     fn data_type(&self) -> Registered;
@@ -122,7 +125,9 @@ pub trait Elements: Any + Debug + Send + Sync {
     /// The number of elements. A key exists while it has one.
     fn element_count(&self) -> u64;
 
-    /// Approximate bytes of memory. The result changes only when the elements do.
+    /// Approximate bytes of memory. The result changes only when the elements do, because the store
+    /// counts the difference at each edit. Derived data goes in a `CacheSlot`, which is counted
+    /// separately and dropped before any key is evicted.
     fn memory(&self) -> usize;
 
     /// The value of an element.
@@ -147,12 +152,15 @@ pub trait Elements: Any + Debug + Send + Sync {
     fn remove_oldest(&mut self, _count: u64) {}
 
     /// The names of elements whose parent a concurrent write has removed. Each merge ends by
-    /// removing them, so this must be quick if there are none, and an orphan must stay one.
+    /// removing them, so this must be quick if there are none, and an orphan must stay one:
+    /// each replica removes them by itself.
     fn orphans(&self) -> Vec<Box<[u8]>> {
         Vec::new()
     }
 
     /// Visits the stored elements that reads ignore, among `name` and the elements below it.
+    /// An element that may become visible again must stay stored like this, because replicas that
+    /// removed it at different times would diverge.
     fn hidden(&self, _name: &[u8], _visit: VisitHidden<'_>) {}
 
     /// A copy, which is about to be changed while a snapshot or a reply still reads the original.

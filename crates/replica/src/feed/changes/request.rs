@@ -1,4 +1,7 @@
 //! A request for the changes in one log, and its answer. Both can travel between nodes.
+//!
+//! A node sends `CHANGES READ PART request` on a forwarding link. Clients cannot send this form.
+//! The reply is an array of two strings: the encoded [`Fetched`], and its events.
 
 use serde::{Deserialize, Serialize};
 use trefoil_store::slot::SLOTS;

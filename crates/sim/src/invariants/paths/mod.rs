@@ -2,6 +2,8 @@
 //!
 //! They judge as an application would: from the replies, and from the data at the end of the run.
 //! Each operation writes its own id, so every trace in the data names the operation that left it.
+//!
+//! For example, a run fails if a job is delivered twice, or a write that got -OOM leaves a trace.
 
 mod data;
 mod jobs;

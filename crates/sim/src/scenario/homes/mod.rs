@@ -2,6 +2,9 @@
 //!
 //! Homes first move without faults, and then under them. Once the cluster has healed, each key is
 //! read through every node. Outside the faults, any error or unanswered command fails the run.
+//!
+//! There are two or three regions, and an operator sets, moves and deletes the rules. The only
+//! other workload is one client of keys without a rule.
 
 mod client;
 mod events;

@@ -2,6 +2,13 @@
 //!
 //! Clients use any node or the proxy, while faults strike and the default home moves. Once the
 //! cluster has healed, an ordered write must succeed through every node, and all cells are checked.
+//!
+//! The cluster has two or three regions, or leaderless nodes. In every twelfth seed, those nodes
+//! are in two zones, which count as regions, and the clients use `local_quorum`. A rule for half of
+//! the locks comes and goes.
+//!
+//! Increments, APPEND, SETNX, scripts and WATCH race with plain SET and DEL, and some serial order
+//! must give every ordered reply and the final value. Other clients take and renew locks.
 
 mod client;
 mod user;

@@ -1,4 +1,7 @@
 //! Steps of the system clocks of nodes that run the timekeeper.
+//!
+//! Some seeds of each cluster mode run the timekeeper, and make one or all system clocks wrong.
+//! Without it, clocks are stepped only in single-leader modes.
 
 use super::{Delayed, Nemesis};
 use crate::rng::Rng;

@@ -1,4 +1,8 @@
 //! Deposes a primary between a write and its replication, which random timing rarely does.
+//!
+//! Another fault kills a primary while it is the only link between the other two nodes. The scripts
+//! in `script::in_doubt` depose one during other conditional commands too, and compare the replies
+//! with every serial order.
 
 use trefoil_clock::{Lsn, SortedMap};
 use trefoil_store::key::shard_of_slot;

@@ -4,6 +4,15 @@
 //!
 //! Each is enabled in a share of the seeds. They have their own random numbers, so a seed that
 //! enables none of them gives the same run as without them.
+//!
+//! Seeds with the merge workload have none of them. In `regions` without a default home, clients
+//! that pop or watch use majority quorums or stay in one region.
+//!
+//! The transactions run in `primaries`, where half the seeds have clocks up to 450 ms apart, and in
+//! some `leaderless` and `regions` seeds with quorums. Scripts transfer money or take locks. Other
+//! clients repeat ONCE and XADD IDMP, also in transactions that flush or span partitions. On three
+//! nodes with `n 3`, the keys are in different partitions, and no MGET may see a part of an MSET.
+//! Some of these clusters grow to four nodes.
 
 mod client;
 mod memory;
