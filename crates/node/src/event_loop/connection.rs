@@ -47,6 +47,9 @@ pub(super) struct Connection {
     /// Set while the first command in `input` waits for a read barrier.
     pub(super) parsed: Option<Box<ParsedInput>>,
     pub(super) out: ReplyBuf,
+    /// The position in `out` after the last push that cannot be sent again: a message, a MONITOR
+    /// line or the end of a subscription. Discarding it must close the connection.
+    pub(super) pushed_to: u64,
     /// The parts of `out` that wait for records, in order. Each starts within the unsent output.
     waits: VecDeque<Wait>,
     /// Set while output waits until another process has a message that the client has published.
@@ -262,6 +265,7 @@ impl Connection {
             closing: false,
             aborted: false,
             is_muted: false,
+            pushed_to: 0,
             cork: Cork::Off,
         }
     }
@@ -371,6 +375,7 @@ impl Connection {
     /// Truncates the output at `position`. The waits that started later now start there.
     pub(super) fn truncate_output(&mut self, position: u64) {
         self.out.truncate_to(position);
+        self.pushed_to = self.pushed_to.min(position);
         let later = self.waits.iter_mut().rev().take_while(|wait| wait.position > position);
         later.for_each(|wait| wait.position = position);
     }
@@ -434,8 +439,11 @@ impl Connection {
     /// Whether it has been a subscriber of clients' messages since before this time.
     pub(super) fn has_subscribed_before(&self, at_ms: i64) -> bool {
         self.session.subscribed_ms().is_some_and(|since_ms| since_ms < at_ms)
-            && !self.is_attached
-            && !self.session.is_sentinel()
+            && self.needs_all_pushes()
+    }
+
+    fn needs_all_pushes(&self) -> bool {
+        !self.is_attached && !self.session.is_sentinel()
     }
 
     /// Replaces the first reply that has timed out or cannot be released, and all later ones,
@@ -475,13 +483,15 @@ impl Connection {
     /// Replaces the replies from wait number `first` on with an error, and returns their number. A
     /// recorded stream ends instead, so that its node asks for their outcome.
     fn give_up_replies(&mut self, node: &Node, first: usize, refusal: Refusal) -> u64 {
-        self.discard_output(self.waits[first].position);
+        let position = self.waits[first].position;
+        self.closing |= self.pushed_to > position && self.needs_all_pushes();
+        self.discard_output(position);
         let unknown = self.waits.drain(first..).map(|wait| u64::from(wait.replies)).sum();
         if self.session.journal.is_some() {
             self.closing = true;
             return 0;
         }
-        // The discarded output may have included messages.
+        // The discarded output may have confirmed a subscription.
         self.closing |= self.has_subscribed_before(i64::MAX);
         // An earlier wait may be given up later, and these errors with it.
         (0..unknown).for_each(|_| self.reply_error(node, &refusal.into()));

@@ -10,6 +10,7 @@ use trefoil_store::crdt::Validity;
 use super::backlog::{OutputLimits, Overrun};
 use super::connection::{Cork, Released, Sent, ShardPositions};
 use super::{EventLoop, LogWrite};
+use crate::clients::Mark;
 use crate::mail::Lines;
 use crate::mail::delivery::Delivery;
 
@@ -278,7 +279,7 @@ impl EventLoop {
         if connection.closing || !connection.session.deliver(delivery, &mut connection.out) {
             return;
         }
-        connection.upstream.iter_mut().for_each(|upstream| upstream.on_message());
+        connection.pushed_to = connection.out.position();
         let holders = connection.session.write_quorum_of_all();
         if let Some(gate) = gate.filter(|it| !it.is_released || holders.is_some()) {
             connection.wait_for_message(position, gate.lsn, holders);
@@ -290,14 +291,16 @@ impl EventLoop {
         }
     }
 
-    /// Appends lines to the output of a MONITOR client, if it is still connected.
+    /// Appends lines to the output of a MONITOR client, if it is still connected and has not sent
+    /// RESET.
     pub(super) fn deliver_to_monitor(&mut self, lines: Lines) {
         let (address, lines) = (lines.address(), lines.take());
         let key = address.slot as usize;
         let Some(connection) = self.connections.get_mut(key) else { return };
-        if connection.session.address == address && !connection.closing {
+        let is_monitor = connection.session.record.is_marked(Mark::MONITOR);
+        if connection.session.address == address && is_monitor && !connection.closing {
             connection.out.extend_shared(&lines);
-            connection.upstream.iter_mut().for_each(|upstream| upstream.on_message());
+            connection.pushed_to = connection.out.position();
             connection.enlist(key, &mut self.flush);
         }
     }

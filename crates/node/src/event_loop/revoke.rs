@@ -77,6 +77,7 @@ impl EventLoop {
         for (key, connection) in &mut self.connections {
             let (session, out) = (&mut connection.session, &mut connection.out);
             if session.leave_moved_channels(&node.hub, &table.owned, out) {
+                connection.pushed_to = connection.out.position();
                 connection.enlist(key, &mut self.flush);
             }
         }

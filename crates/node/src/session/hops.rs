@@ -5,7 +5,7 @@
 //! * With 3, it routes them like those of its own clients. A leaderless node's follower or proxy
 //!   grants that, and so does a region's for conditional commands with quorums.
 //! * With 2 or 1, it sends conditional commands on to the primary. A member grants one less than it
-//!   has received when the primary has been silent for 2.75 s, or the session orders its commands
+//!   has received when it has lost contact with the primary, or the session orders its commands
 //!   across zones.
 //! * With none, it runs them or answers NOTDONE. An unrecorded stream from its own follower counts
 //!   as 3.

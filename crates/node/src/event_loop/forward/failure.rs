@@ -377,13 +377,12 @@ impl Connection {
     }
 
     /// Removes the unsettled replies from the output, and restores the database that they have
-    /// changed. A subscriber that would silently lose a message with them is disconnected.
+    /// changed. A client that would silently lose a push with them is disconnected.
     pub(super) fn take_back_replies(&mut self, upstream: &mut Upstream) {
         let held = upstream.held.take();
         self.uncount_replies(held.as_ref().map_or(0, |held| held.replies));
-        let drops_message = held.as_ref().is_some_and(|held| held.precede_message);
         match held.map(|held| held.start).or(upstream.reply.begun_at) {
-            Some(start) if self.out.sent() > start || drops_message => self.abort(),
+            Some(start) if self.out.sent() > start || self.pushed_to > start => self.abort(),
             Some(start) => self.discard_output(start),
             None => {}
         }
@@ -561,13 +560,12 @@ mod tests {
         let start = connection.out.position();
         connection.out.extend(b"+first\r\n+second\r\n");
         (0..3).for_each(|_| connection.count_reply());
-        let held =
-            Some(super::super::Held { from: start, start, replies: 2, precede_message: false });
+        let held = Some(super::super::Held { from: start, start, replies: 2 });
         (connection, Upstream { held, ..Upstream::default() })
     }
 
     #[test]
-    fn replies_that_were_taken_back_get_no_error_of_their_own() {
+    fn discarded_replies_get_no_error_and_close_only_a_client_that_loses_a_push() {
         let (mut connection, mut upstream) = with_held_replies();
         connection.take_back_replies(&mut upstream);
         assert_eq!(
@@ -576,14 +574,16 @@ mod tests {
             1
         );
         assert!(!connection.closing);
-    }
 
-    #[test]
-    fn a_subscriber_is_closed_instead_of_losing_a_message_behind_held_replies() {
         let (mut connection, mut upstream) = with_held_replies();
-        upstream.on_message();
+        connection.pushed_to = connection.out.position();
         connection.take_back_replies(&mut upstream);
         assert!(connection.aborted);
+
+        let (mut connection, _) = with_held_replies();
+        connection.pushed_to = connection.out.position();
+        connection.fail_uncommitted_replies(&TestNode::with_workers(1).node, trefoil_clock::Lsn(1));
+        assert!(connection.closing);
     }
 
     #[test]

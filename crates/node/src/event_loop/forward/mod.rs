@@ -193,8 +193,6 @@ struct Held {
     start: u64,
     /// Their number.
     replies: u32,
-    /// A message or a MONITOR line follows them, so they cannot be taken back.
-    precede_message: bool,
 }
 
 /// Queues a command to be sent at the end of the turn. Returns true if the client must be added to
@@ -255,12 +253,6 @@ impl Upstream {
     /// Whether the client's output ends in replies that are incomplete or may be taken back.
     pub(super) fn has_unsettled_output(&self) -> bool {
         self.held.is_some() || self.reply.begun_at.is_some()
-    }
-
-    /// Notes that a pub/sub message or a MONITOR line was appended to the client's output.
-    #[inline]
-    pub(super) fn on_message(&mut self) {
-        self.held.iter_mut().for_each(|held| held.precede_message = true);
     }
 
     /// The buffer for pushes, while the client's output ends in the middle of a reply.

@@ -338,8 +338,9 @@ impl Upstream {
     /// Appends a piece of a reply to the client's output. The last piece of a leader's reply is
     /// held back until the session's position covers it.
     fn pass_on(&mut self, piece: &[u8], is_end: bool, client: &mut Connection) {
-        // A pub/sub message or a MONITOR line must not land inside a reply.
-        if client.session.is_listener() {
+        // A pub/sub message or a MONITOR line must not land inside a reply. A slot move can end the
+        // client's last subscription between two pieces.
+        if client.session.is_listener() || !self.reply.partial.is_empty() {
             self.reply.partial.extend_from_slice(piece);
             if is_end {
                 let whole = std::mem::take(&mut self.reply.partial);
@@ -365,9 +366,7 @@ impl Upstream {
         }
         client.count_reply();
         if self.lanes[self.expected[0].lane].reports_position() {
-            self.held
-                .get_or_insert(Held { from, start, replies: 0, precede_message: false })
-                .replies += 1;
+            self.held.get_or_insert(Held { from, start, replies: 0 }).replies += 1;
         }
     }
 }
@@ -394,6 +393,17 @@ mod tests {
     use trefoil_clock::{ClusterId, Epoch, Lsn, Position};
 
     use super::*;
+    use crate::clients::Mark;
+
+    #[test]
+    fn a_reply_stays_whole_if_the_last_subscription_ends_between_its_pieces() {
+        let (mut client, mut upstream) = (Connection::for_tests(), Upstream::default());
+        client.session.record.mark(Mark::PUBSUB);
+        upstream.pass_on(b"$4\r\n", false, &mut client);
+        client.session.record.unmark(Mark::PUBSUB);
+        upstream.pass_on(b"ab", false, &mut client);
+        assert_eq!((client.out.len(), &upstream.reply.partial[..]), (0, &b"$4\r\nab"[..]));
+    }
 
     #[test]
     fn a_refusal_is_distinguished_from_other_errors_and_may_carry_a_position() {
