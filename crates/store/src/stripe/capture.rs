@@ -11,6 +11,9 @@
 //!   memcached attributes.
 //! * For each chunk of a string and each element of a list, `term(seed, index, bytes)`.
 //! * For each element of another type (docs/formats/record.md), `term(seed, 0, bytes)`.
+//!
+//! The catalog is hashed as a part of its own, with a term for each live entry and one for the
+//! tables of the databases.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
