@@ -193,10 +193,9 @@ def test_an_invalidation_never_splits_a_large_forwarded_reply(tmp_path):
     with deploy("follower", tmp_path) as world, Cache(world.entry, "BCAST") as cache, ThreadPoolExecutor() as pool:
         writer, value = world.origin.one(), b"x" * (3 << 20)
         writer.set("big", value)
-        cache.run("CONSISTENCY linearizable")
         writes = pool.submit(lambda: [writer.incr("n") for _ in range(300)])
         while not writes.done():
-            is_whole = cache.run("GET big") == b"$%d\r\n%s\r\n" % (len(value), value)
+            is_whole = cache.run("GETEX big PERSIST") == b"$%d\r\n%s\r\n" % (len(value), value)
             assert is_whole
 
 
@@ -204,10 +203,10 @@ def test_a_monitor_line_never_splits_a_large_forwarded_reply(tmp_path):
     with deploy("follower", tmp_path) as world, RawConnection(world.entry.port) as monitor, ThreadPoolExecutor() as pool:
         value, other = b"x" * (3 << 20), world.entry.one()
         world.origin.one().set("big", value)
-        assert monitor.ask([[b"CONSISTENCY", b"linearizable"], [b"MONITOR"]]) == [b"+OK\r\n"] * 2
+        assert monitor.ask([[b"MONITOR"]]) == [b"+OK\r\n"]
         pings = pool.submit(lambda: [other.ping() for _ in range(1000)])
         while not pings.done():
-            send(monitor, "GET big")
+            send(monitor, "GETEX big PERSIST")
             while (reply := monitor.reply()).startswith(b"+"):
                 pass
             is_whole = reply == b"$%d\r\n%s\r\n" % (len(value), value)
