@@ -229,7 +229,7 @@ def test_who_sends_and_hangs_up_still_gets_the_answers(shared):
 def test_messages_do_not_mix_with_replies(shared):
     with RawConnection(shared[1].port, 3) as connection:
         value = b"v" * 300_000
-        connection.ask([[b"SET", b"k", value], [b"CONSISTENCY", b"linearizable"], [b"SUBSCRIBE", b"c"]])
+        connection.ask([[b"SET", b"k", value], [b"SUBSCRIBE", b"c"]])
         other = shared[1].client()
         stop = threading.Event()
 
@@ -240,7 +240,7 @@ def test_messages_do_not_mix_with_replies(shared):
         thread = threading.Thread(target=publish)
         thread.start()
         answers = 0
-        connection.socket.sendall(encoded([b"GET", b"k"]) * 30)
+        connection.socket.sendall(encoded([b"GETEX", b"k", b"PERSIST"]) * 30)
         while answers < 30:
             reply = connection.reply()
             if reply[:1] == b">":

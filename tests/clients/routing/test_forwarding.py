@@ -59,7 +59,7 @@ def test_5000_clients_share_a_few_links_and_do_not_delay_each_other(tmp_path):
         until(lambda: follower.ask("SET", "big", value))
         before = [descriptors(node) for node in world.nodes]
         slow, blocked, *clients = (stack.enter_context(RawConnection(follower.port)) for _ in range(5002))
-        send(slow, "CONSISTENCY linearizable", *["GET big"] * 64)
+        send(slow, *["GETEX big PERSIST"] * 64)
         send(blocked, "BLPOP queue 0")
         until(world.blocked, "a blocked client")
         for client in clients:
@@ -68,7 +68,7 @@ def test_5000_clients_share_a_few_links_and_do_not_delay_each_other(tmp_path):
         assert descriptors(leader) - before[0] < 20
         assert descriptors(follower) - before[1] < 5002 + 20
         assert call(clients[0], "RPUSH queue job") == b":1\r\n" and b"job" in blocked.reply()
-        assert slow.reply() == OK and all(value in slow.reply() for _ in range(64))
+        assert all(value in slow.reply() for _ in range(64))
         stack.close()
         until(lambda: len(leader.one().client_list()) < 20, "the end of the forwarded sessions")
 

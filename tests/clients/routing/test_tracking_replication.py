@@ -181,9 +181,10 @@ def test_the_client_side_cache_of_node_redis(world, key):
 
 def test_an_invalidation_that_overtakes_a_forwarded_reply_is_repeated(tmp_path):
     with deploy("follower", tmp_path) as world, Cache(world.entry) as cache:
-        cache.run("CONSISTENCY linearizable")
-        # The write's invalidation is sent when it is forwarded, before the read is answered.
-        send(cache, "GET k", "SET k v")
+        # The read follows the first write to the leader. The second write's invalidation is sent when it is forwarded,
+        # before the read is answered.
+        send(cache, "SET other v", "GET k", "SET k v")
+        assert cache.next_reply() == b"+OK\r\n"
         cache.values["k"] = cache.next_reply()
         assert cache.next_reply() == b"+OK\r\n"
         until(lambda: not cache.has("k"), "a second invalidation")
@@ -200,14 +201,14 @@ def test_an_invalidation_never_splits_a_large_forwarded_reply(tmp_path):
 
 
 def test_a_monitor_line_never_splits_a_large_forwarded_reply(tmp_path):
-    with deploy("follower", tmp_path) as world, RawConnection(world.entry.port) as monitor, ThreadPoolExecutor() as pool:
+    with deploy("follower", tmp_path) as world, RawConnection(world.entry.port) as client, ThreadPoolExecutor() as pool:
         value, other = b"x" * (3 << 20), world.entry.one()
         world.origin.one().set("big", value)
-        assert monitor.ask([[b"MONITOR"]]) == [b"+OK\r\n"]
+        assert client.ask([[b"MONITOR"]]) == [b"+OK\r\n"]
         pings = pool.submit(lambda: [other.ping() for _ in range(1000)])
         while not pings.done():
-            send(monitor, "GETEX big PERSIST")
-            while (reply := monitor.reply()).startswith(b"+"):
+            send(client, "GETEX big PERSIST")
+            while (reply := client.reply()).startswith(b"+"):
                 pass
             is_whole = reply == b"$%d\r\n%s\r\n" % (len(value), value)
             assert is_whole
