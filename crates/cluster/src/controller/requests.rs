@@ -6,10 +6,10 @@
 
 use std::collections::VecDeque;
 
-use trefoil_clock::{Epoch, NodeId, SortedMap, SortedSet};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedMap, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
-use super::{Controller, ControllerInput, Decision, Purpose};
+use super::{Controller, ControllerInput, Decision, ElectionBlocker, Outcome, Purpose};
 use crate::raft::{Config, Index};
 use crate::request::{Done, Request, RequestError, RequestId};
 use crate::state::{Command, Granted, Refusal, Shard, ShardCommand};
@@ -155,10 +155,7 @@ impl Controller {
             Request::AbortFailover => {
                 self.shard(asker, input).abort_failover(input, id).map_or(Next::Wait, Next::Answer)
             }
-            Request::Plan => {
-                let plan = self.shard(asker, input).plan(input);
-                Next::Answer(plan.map(|plan| Done::Plan(Box::new(plan))).ok_or(RequestError::Alone))
-            }
+            Request::Plan => self.plan_failover(asker, input),
             Request::Shards(command) => self.change_shards(input, command),
             Request::CheckRebalance => {
                 match self.change_shards(input, ShardCommand::StartRebalance) {
@@ -184,6 +181,18 @@ impl Controller {
             Request::Electable { epoch, version, electable, acks } => {
                 change_electable(input, id, epoch, version, electable, acks)
             }
+        }
+    }
+
+    fn plan_failover(&mut self, shard: ShardId, input: &ControllerInput<'_>) -> Next {
+        let Some(plan) = self.shard(shard, input).plan(input) else {
+            return Next::Answer(Err(RequestError::Alone));
+        };
+        match plan.outcome {
+            Outcome::Nobody(ElectionBlocker::NoMajority) if self.awaits_responses(input) => {
+                Next::Retry
+            }
+            _ => Next::Answer(Ok(Done::Plan(Box::new(plan)))),
         }
     }
 
@@ -214,6 +223,16 @@ impl Controller {
         is_new && electable.any(|node| !self.reported.contains_key(node))
     }
 
+    /// Whether this Raft leader is so new that a member has neither responded nor timed out.
+    fn awaits_responses(&self, input: &ControllerInput<'_>) -> bool {
+        input.progress.iter().any(|row| !input.has_responded(row) && !self.is_dead(input, row.node))
+    }
+
+    /// Refuses a request for lack of reachable members, once that lack is certain.
+    fn refuse_for_silence(&self, input: &ControllerInput<'_>, error: RequestError) -> Next {
+        if self.awaits_responses(input) { Next::Retry } else { Next::Answer(Err(error)) }
+    }
+
     fn add_voter(&self, input: &ControllerInput<'_>, node: NodeId) -> Next {
         let refuse = |text: &str| Next::refuse(text);
         let voters = input.config.voters.len();
@@ -239,9 +258,8 @@ impl Controller {
             );
         }
         if !voters.is_multiple_of(2) && self.candidates(input).count() < 2 {
-            return refuse(
-                "an even number of voters tolerates no more failures than one voter fewer",
-            );
+            let text = "an even number of voters tolerates no more failures than one voter fewer";
+            return self.refuse_for_silence(input, RequestError::Members(text.into()));
         }
         let mut config = input.config.clone();
         config.learners.remove(&node);
@@ -254,7 +272,7 @@ impl Controller {
             return Next::Answer(Ok(Done::Unchanged));
         }
         if input.config.is_voter(node) && !self.has_majority_without(input, node) {
-            return Next::Answer(Err(RequestError::Quorum(node)));
+            return self.refuse_for_silence(input, RequestError::Quorum(node));
         }
         Next::Propose(Command::Bar(node))
     }
@@ -281,7 +299,7 @@ impl Controller {
             return Next::Answer(Err(RequestError::Needed(node)));
         }
         if input.config.is_voter(node) && !self.has_majority_without(input, node) {
-            return Next::Answer(Err(RequestError::Quorum(node)));
+            return self.refuse_for_silence(input, RequestError::Quorum(node));
         }
         if node == self.own {
             return match self.successor(input) {
@@ -289,7 +307,7 @@ impl Controller {
                     out.push(Decision::Transfer(to));
                     Next::Retry
                 }
-                None => Next::Answer(Err(RequestError::Quorum(node))),
+                None => self.refuse_for_silence(input, RequestError::Quorum(node)),
             };
         }
         if input.state.members.keys().filter(|it| !input.state.is_barred(**it)).count() <= 3

@@ -239,7 +239,14 @@ fn a_node_that_has_emptied_its_log_for_a_full_sync_is_not_elected() {
 }
 
 #[test]
-fn a_demotion_does_not_rely_on_a_voter_that_has_just_died() {
+fn a_demotion_waits_until_it_is_known_which_voters_are_alive() {
+    // The new Raft leader has yet to hear from the paused one, without which there is no majority.
+    let mut script = Script::new(1);
+    let (paused, other) = script.followers();
+    script.pause(paused, 1_500);
+    script.run(1_200);
+    assert_eq!(script.call(other, &format!("CLUSTER DEMOTE-VOTER {}", script.id(0))), "OK");
+
     // Demotions are decided every 500 ms.
     for offset_ms in [0, 125, 250, 375] {
         let mut script = Script::new(1);
