@@ -142,7 +142,7 @@ fn run_and_check(options: &Options, seed: u64, binary: PathBuf, dir: &Path) -> R
     let has_groups = options.topology != Topology::SingleLeader;
     if has_groups { groups::start(&nodes) } else { start(&nodes) }?;
     let run_state = Arc::new(RunState::new(Arc::clone(&nodes), lossy));
-    let watch = Watch::start(&nodes.cluster.addresses(), Instant::now(), COMMAND_TIMEOUT)?;
+    let watch = Watch::start(&nodes.cluster.addresses(), COMMAND_TIMEOUT)?;
     let clients = workload::start(&run_state, seed)?;
     let mut nemesis =
         Nemesis::new(Arc::clone(&nodes), seed, options.acks, Terms::new(Arc::clone(&run_state)));

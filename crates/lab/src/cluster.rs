@@ -1,7 +1,7 @@
 //! The cluster under test: real processes, each with its own address and directory.
 //!
 //! The first node creates the cluster, and the others join it on their first start. On a restart, a
-//! node uses its stored membership. `chaos`, `failover` and `drill` all start their nodes here, and
+//! node uses its stored membership. `chaos` and `failover` both start their nodes here, and
 //! observe them through the submodules.
 
 mod acks;
@@ -49,13 +49,12 @@ impl NodeConfig {
     }
 }
 
-/// A node's address, ports and region.
+/// A node's address and ports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Place {
     ip: Ipv4Addr,
     client_port: u16,
     peer_port: u16,
-    region: Option<&'static str>,
 }
 
 /// All nodes, indexed by number. Dropping the cluster kills those that are running.
@@ -78,25 +77,18 @@ impl Cluster {
         let ports = free_ports(2 * count)?;
         let place = |pair: &[u16]| {
             let ip = Ipv4Addr::LOCALHOST;
-            Place { ip, client_port: pair[0], peer_port: pair[1], region: None }
+            Place { ip, client_port: pair[0], peer_port: pair[1] }
         };
         let places = ports.chunks(2).map(place).collect();
         Cluster::new(node_config, dir, places, None)
     }
 
-    /// Lays out one node per host in the given regions, but does not start them.
-    pub(crate) fn on_hosts(
-        node_config: NodeConfig,
-        dir: &Path,
-        hosts: Hosts,
-        regions: &[Option<&'static str>],
-    ) -> Result<Cluster> {
-        let place = |(node, region): (usize, &Option<&'static str>)| {
-            let ip = Hosts::ip(node);
-            Place { ip, client_port: CLIENT_PORT, peer_port: PEER_PORT, region: *region }
-        };
-        let places = regions.iter().enumerate().map(place).collect();
-        Cluster::new(node_config, dir, places, Some(hosts))
+    /// Lays out each node on a host of its own, but does not start them.
+    pub(crate) fn on_hosts(node_config: NodeConfig, dir: &Path, count: usize) -> Result<Cluster> {
+        let hosts = Hosts::build(count)?;
+        let place =
+            |node| Place { ip: Hosts::ip(node), client_port: CLIENT_PORT, peer_port: PEER_PORT };
+        Cluster::new(node_config, dir, (0..count).map(place).collect(), Some(hosts))
     }
 
     fn new(
@@ -171,7 +163,7 @@ impl Cluster {
     }
 
     fn words(&self, node: usize, join: Option<usize>) -> Vec<String> {
-        let Place { ip, client_port, peer_port, region } = self.places[node];
+        let Place { ip, client_port, peer_port } = self.places[node];
         let mut words = vec!["server".to_owned()];
         let mut put = |name: &str, value: &str| {
             words.extend([format!("--{name}"), value.to_owned()]);
@@ -184,11 +176,8 @@ impl Cluster {
             put("bind", &ip.to_string());
             put("protected-mode", "no");
         }
-        if let Some(region) = region {
-            put("region", region);
-        }
         if let Some(member) = join {
-            let Place { ip, client_port, peer_port, .. } = self.places[member];
+            let Place { ip, client_port, peer_port } = self.places[member];
             match self.node_config.by_hand {
                 true => put("replicaof", &format!("{ip} {client_port}")),
                 false => put("join", &format!("{ip}:{peer_port}")),

@@ -1,4 +1,4 @@
-//! The steps that `chaos`, `failover` and `drill` share before and after a run.
+//! The steps that `chaos` and `failover` share before and after a run.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};

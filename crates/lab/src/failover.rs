@@ -8,7 +8,7 @@
 mod audit;
 mod faults;
 mod figures;
-pub(crate) mod ledger;
+mod ledger;
 mod load;
 mod outage;
 mod report;
@@ -29,15 +29,13 @@ use xtask::workspace;
 use crate::cluster::watch::{Leaders, Watch};
 use crate::cluster::{Acks, Cluster, NodeConfig, views};
 use crate::experiment::{binary, save_json_lines};
-use crate::hosts::Hosts;
 use crate::wait::{install_signal_handlers, rest, wait_until};
-pub(crate) use audit::Audit;
+use audit::Audit;
 use faults::Demand;
 pub(crate) use faults::Fault;
-pub(crate) use load::{Load, LoadConfig};
+use load::{Load, LoadConfig};
 pub(crate) use outage::measure_outage;
-pub(crate) use rounds::{RECOVERY_TIMEOUT, to_ms, wait_until_healthy};
-use rounds::{Round, Rules};
+use rounds::{RECOVERY_TIMEOUT, Round, Rules, to_ms, wait_until_healthy};
 pub(crate) use sentinel::measure_sentinel_outage;
 
 /// Disables the default limit on the rate of failovers, which would distort the measurement.
@@ -98,7 +96,7 @@ impl Options {
             _ => Duration::ZERO,
         };
         LoadConfig {
-            reach: LoadConfig::spread(self.clients, usize::from(self.nodes)),
+            clients: self.clients,
             rate: self.rate,
             timeout: Duration::from_millis(self.client_timeout),
             retry_for,
@@ -127,7 +125,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     node_config.by_hand = options.by_hand;
     let nodes = usize::from(*nodes);
     let mut cluster = match fault.needs_hosts() {
-        true => Cluster::on_hosts(node_config, &dir, Hosts::build(nodes)?, &vec![None; nodes])?,
+        true => Cluster::on_hosts(node_config, &dir, nodes)?,
         false => Cluster::on_this_host(node_config, &dir, nodes)?,
     };
     let outcome = measure(&mut cluster, options, seed, &folder);
@@ -142,7 +140,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// Starts node 0, lets the others join it, and waits until the cluster is healthy.
-pub(crate) fn start_cluster(cluster: &Cluster) -> Result<()> {
+fn start_cluster(cluster: &Cluster) -> Result<()> {
     cluster.start(0, None)?;
     let first = cluster.address(0);
     let answers = || views::view(first).map(Some);
@@ -165,7 +163,7 @@ fn measure(
     start_cluster(cluster)?;
     let addresses = cluster.addresses();
     let load = Load::start(addresses.clone(), options.load_config())?;
-    let watch = Watch::start(&addresses, load.start_instant(), views::SHORT_TIMEOUT)?;
+    let watch = Watch::start(&addresses, views::SHORT_TIMEOUT)?;
     let mut audit = Audit::new(options.acks, load.clients());
     let mut rounds = Vec::new();
     let played = play_all(cluster, &load, options, seed, &mut audit, &mut rounds);

@@ -24,7 +24,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use trefoil_platform::enter_network_namespace;
 use xtask::workspace::{find_program, output_of};
 
-pub(crate) use links::{Link, between, isolating, one_way};
+pub(crate) use links::{Link, isolating, one_way};
 use names::Names;
 
 /// The maximum number of hosts. The last byte of a host's address is derived from its number.
@@ -85,17 +85,6 @@ impl Hosts {
     pub(crate) fn heal(&mut self) -> Result<()> {
         let links: Vec<Link> = std::mem::take(&mut self.cut).into_iter().collect();
         self.at_router(&links::rules("del", &links))
-    }
-
-    /// Delays all packets to this host from now on, including those from clients.
-    pub(crate) fn delay(&self, host: usize, delay_ms: u32) -> Result<()> {
-        let (router, cable) = (self.names.router(), links::cable(host));
-        let mut tc = Command::new("tc");
-        tc.args(["-n", &router, "qdisc", "replace", "dev", &cable, "root", "netem", "delay"]);
-        output_of(tc.arg(format!("{delay_ms}ms"))).map(drop).context(
-            "links can't be slowed down here: it takes `tc` (iproute2) and a kernel with \
-             CONFIG_NET_SCH_NETEM",
-        )
     }
 
     fn lay(&self) -> Result<()> {
@@ -247,7 +236,7 @@ mod tests {
         assert!(arrives(&zero, &one) && arrives(&one, &zero));
         hosts.cut(one_way(&[0], &[1])).expect("cut");
         assert!(!arrives(&zero, &one) && arrives(&one, &zero));
-        hosts.cut(between(&[0], &[1])).expect("cut");
+        hosts.cut(links::between(&[0], &[1])).expect("cut");
         assert!(!arrives(&zero, &one) && !arrives(&one, &zero));
         let client =
             UdpSocket::bind((ROUTER, 0)).expect("clients run in the namespace of the router");

@@ -7,7 +7,6 @@
 mod bench;
 mod chaos;
 mod cluster;
-mod drill;
 mod experiment;
 mod failover;
 mod gossip;
@@ -35,8 +34,6 @@ enum Experiment {
     Chaos(chaos::Options),
     /// Fail the leader repeatedly and measure how long writes are unavailable
     Failover(failover::Options),
-    /// Partition two regions under load, heal the partition and account for every write
-    Drill(drill::Options),
 }
 
 fn main() -> ExitCode {
@@ -46,6 +43,5 @@ fn main() -> ExitCode {
         Experiment::Gossip(options) => gossip::run(&options),
         Experiment::Chaos(options) => chaos::run(&options),
         Experiment::Failover(options) => failover::run(&options),
-        Experiment::Drill(options) => drill::run(&options),
     })
 }

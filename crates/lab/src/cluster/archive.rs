@@ -15,8 +15,6 @@ const KEYS_MAX: usize = 10_000;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Archive {
     pub(crate) id: String,
-    pub(crate) epoch: u64,
-    pub(crate) records: u64,
     pub(crate) receipt: Option<Receipt>,
     /// The archived strings: each key, with the last value that the archive has for it.
     pub(crate) writes: BTreeSet<(String, String)>,
@@ -30,7 +28,6 @@ pub(crate) struct Receipt {
     pub(crate) acks: String,
     /// The number of truncated records that had been acknowledged to clients.
     pub(crate) acknowledged: u64,
-    pub(crate) keys: u64,
 }
 
 /// Fetches all archives of a node.
@@ -44,8 +41,6 @@ pub(crate) fn of_node(address: SocketAddr) -> Result<Vec<Archive>> {
         let diff = ask(address, &["REPLICATION", "DIVERGED", "DIFF", &id, &count])?;
         let keys = value(&diff, "keys").context("DIVERGED DIFF lists no keys")?;
         archives.push(Archive {
-            epoch: number(row, "epoch"),
-            records: number(row, "records"),
             receipt: receipt_of(&receipts, &id),
             writes: keys.elements().iter().filter_map(written).collect(),
             is_cut_short: number(&diff, "changes-left-off") > 0,
@@ -67,11 +62,7 @@ fn number(row: &Reply, name: &str) -> u64 {
 
 fn receipt_of(receipts: &Reply, id: &str) -> Option<Receipt> {
     let row = receipts.elements().iter().find(|row| text(row, "id").as_deref() == Some(id))?;
-    Some(Receipt {
-        acks: text(row, "acks")?,
-        acknowledged: number(row, "acknowledged-records"),
-        keys: number(row, "keys"),
-    })
+    Some(Receipt { acks: text(row, "acks")?, acknowledged: number(row, "acknowledged-records") })
 }
 
 /// The key and the archived value in a row of DIVERGED DIFF. Returns `None` for a deletion, a
@@ -106,11 +97,9 @@ mod tests {
             text("async"),
             text("acknowledged-records"),
             Reply::Number(2),
-            text("keys"),
-            Reply::Number(1),
         ];
         let receipts = Reply::Many(vec![Reply::Many(row.to_vec())]);
-        let receipt = Receipt { acks: "async".to_owned(), acknowledged: 2, keys: 1 };
+        let receipt = Receipt { acks: "async".to_owned(), acknowledged: 2 };
         assert_eq!(receipt_of(&receipts, "3-5-6"), Some(receipt));
         assert_eq!(receipt_of(&receipts, "3-5-7"), None);
     }

@@ -16,17 +16,17 @@ use super::views::view_within;
 /// The pause between two polls of a node.
 const PACE: Duration = Duration::from_millis(50);
 /// The role recorded for a node that does not respond.
-pub(crate) const SILENT: &str = "silent";
+const SILENT: &str = "silent";
 /// Each group counts its own epochs, so they are checked in separate ranges.
 const EPOCHS_PER_GROUP: u64 = 1_000_000;
 
 /// A poll whose result differs from the node's previous one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Change {
-    pub(crate) at_us: u64,
-    pub(crate) node: usize,
-    pub(crate) role: String,
-    pub(crate) epoch: u64,
+    at: Instant,
+    node: usize,
+    role: String,
+    epoch: u64,
     /// The node's links and modes. It is empty while the node is silent.
     state: String,
 }
@@ -38,19 +38,14 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Starts polling. The times of the changes are measured from `start`, and a node counts as
-    /// silent if it does not reply within `timeout`.
-    pub(crate) fn start(
-        addresses: &[SocketAddr],
-        start: Instant,
-        timeout: Duration,
-    ) -> Result<Watch> {
+    /// Starts polling. A node counts as silent if it does not reply within `timeout`.
+    pub(crate) fn start(addresses: &[SocketAddr], timeout: Duration) -> Result<Watch> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
         for (node, address) in addresses.iter().copied().enumerate() {
             let stop = Arc::clone(&stop);
             let thread = thread::Builder::new().name(format!("watch-{node}"));
-            threads.push(thread.spawn(move || poll(node, address, start, timeout, &stop))?);
+            threads.push(thread.spawn(move || poll(node, address, timeout, &stop))?);
         }
         Ok(Watch { stop, threads })
     }
@@ -60,18 +55,12 @@ impl Watch {
         self.stop.store(true, Ordering::SeqCst);
         let seen = self.threads.into_iter().map(|thread| thread.join().expect("no poll panics"));
         let mut changes: Vec<Change> = seen.flatten().collect();
-        changes.sort_by_key(|change| change.at_us);
+        changes.sort_by_key(|change| change.at);
         changes
     }
 }
 
-fn poll(
-    node: usize,
-    address: SocketAddr,
-    start: Instant,
-    timeout: Duration,
-    stop: &AtomicBool,
-) -> Vec<Change> {
+fn poll(node: usize, address: SocketAddr, timeout: Duration, stop: &AtomicBool) -> Vec<Change> {
     let mut changes: Vec<Change> = Vec::new();
     while !stop.load(Ordering::SeqCst) {
         let epoch_before = changes.last().map_or(0, |change| change.epoch);
@@ -82,21 +71,11 @@ fn poll(
         let is_new =
             |last: &Change| last.role != role || last.epoch != epoch || last.state != state;
         if changes.last().is_none_or(is_new) {
-            let at_us = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
-            changes.push(Change { at_us, node, role, epoch, state });
+            changes.push(Change { at: Instant::now(), node, role, epoch, state });
         }
         thread::sleep(PACE);
     }
     changes
-}
-
-/// The changes in which a node's role or epoch differs from its previous one.
-pub(crate) fn role_changes(changes: &[Change]) -> impl Iterator<Item = &Change> {
-    let mut last = BTreeMap::new();
-    changes.iter().filter(move |change| {
-        let now = (&change.role, change.epoch);
-        last.insert(change.node, now) != Some(now)
-    })
 }
 
 /// Counts the distinct states of the whole cluster: the roles, links and modes of all its nodes.
@@ -157,7 +136,7 @@ mod tests {
     use super::*;
 
     fn change(node: usize, role: &str, epoch: u64) -> Change {
-        Change { at_us: 0, node, role: role.to_owned(), epoch, state: String::new() }
+        Change { at: Instant::now(), node, role: role.to_owned(), epoch, state: String::new() }
     }
 
     #[test]
@@ -172,11 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_link_is_a_new_state_but_no_new_role() {
+    fn a_lost_link_is_a_new_state() {
         let follower = change(1, "follower", 1);
         let unlinked = Change { state: "down".to_owned(), ..follower.clone() };
         let changes = [change(0, "leader", 1), follower.clone(), unlinked, follower];
         assert_eq!(count_states(&changes, 2), 2);
-        assert_eq!(role_changes(&changes).count(), 2);
     }
 }

@@ -247,9 +247,7 @@ mod tests {
     fn archive(acks: &str, acknowledged: u64) -> Archive {
         Archive {
             id: "1-2-3".to_owned(),
-            epoch: 1,
-            records: 2,
-            receipt: Some(Receipt { acks: acks.to_owned(), acknowledged, keys: 2 }),
+            receipt: Some(Receipt { acks: acks.to_owned(), acknowledged }),
             writes: BTreeSet::from([(WRITE.key(), WRITE.value())]),
             is_cut_short: false,
         }

@@ -1,9 +1,8 @@
 //! The write load. Each client is a thread with one connection, its own keys and a record of its
 //! writes.
 //!
-//! Each client has a home node. After a failure it moves to the next node that it can reach, like a
-//! client configured with a list of addresses. [`Load::go`] sends all clients back to their home
-//! nodes.
+//! Each client has a home node. After a failure it moves to the next node, like a client
+//! configured with a list of addresses. [`Load::go`] sends all clients back to their home nodes.
 
 mod client;
 
@@ -22,22 +21,14 @@ use client::Client;
 /// The clients' configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadConfig {
-    /// For each client, the nodes that it can reach. The first is its home node.
-    pub(crate) reach: Vec<Vec<usize>>,
+    /// The number of clients. Their home nodes are assigned round-robin.
+    pub(crate) clients: usize,
     /// Writes per second per client.
     pub(crate) rate: u32,
     /// How long a client waits for a reply.
     pub(crate) timeout: Duration,
     /// How long a failed write is retried. Zero disables retries.
     pub(crate) retry_for: Duration,
-}
-
-impl LoadConfig {
-    /// Assigns the home nodes round-robin, and lets every client reach every node.
-    pub(crate) fn spread(clients: usize, nodes: usize) -> Vec<Vec<usize>> {
-        let from = |home: usize| (0..nodes).map(|step| (home + step) % nodes).collect();
-        (0..clients).map(|client| from(client % nodes)).collect()
-    }
 }
 
 /// One client's record of its writes.
@@ -89,7 +80,7 @@ pub(crate) struct Load {
 impl Load {
     /// Starts the client threads. They are paused until [`Load::go`] is called.
     pub(crate) fn start(addresses: Vec<SocketAddr>, load_config: LoadConfig) -> Result<Load> {
-        let clients = load_config.reach.len();
+        let clients = load_config.clients;
         let shared = Arc::new(Shared {
             addresses,
             load_config,
@@ -116,11 +107,6 @@ impl Load {
     /// The clock of all samples: microseconds since the load started.
     pub(crate) fn now_us(&self) -> u64 {
         self.shared.now_us()
-    }
-
-    /// The instant at which [`Load::now_us`] was zero.
-    pub(crate) fn start_instant(&self) -> Instant {
-        self.shared.start
     }
 
     /// Sends all clients to their home nodes, and lets them write.
@@ -166,16 +152,5 @@ impl Drop for Load {
                 eprintln!("a client panicked");
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn home_nodes_rotate_and_every_client_reaches_every_node() {
-        let reach = LoadConfig::spread(4, 3);
-        assert_eq!(reach, [[0, 1, 2], [1, 2, 0], [2, 0, 1], [0, 1, 2]]);
     }
 }

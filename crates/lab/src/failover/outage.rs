@@ -10,7 +10,6 @@ use rand::rngs::SmallRng;
 use super::rounds::{self, Rules};
 use super::{Audit, Fault, Load, LoadConfig, start_cluster, wait_until_healthy};
 use crate::cluster::{Acks, Cluster, NodeConfig};
-use crate::hosts::Hosts;
 
 pub(super) const NODES: usize = 3;
 pub(super) const CLIENTS: usize = 8;
@@ -26,7 +25,7 @@ pub(crate) struct Outage {
 
 pub(super) fn load_config() -> LoadConfig {
     LoadConfig {
-        reach: LoadConfig::spread(CLIENTS, NODES),
+        clients: CLIENTS,
         rate: 250,
         timeout: Duration::from_secs(1),
         retry_for: Duration::ZERO,
@@ -43,7 +42,7 @@ pub(crate) fn measure_outage(
     let acks = Acks::SemiSync(1);
     let node_config = NodeConfig::single_leader(binary.into(), acks, &[]);
     let mut cluster = match fault.needs_hosts() {
-        true => Cluster::on_hosts(node_config, dir, Hosts::build(NODES)?, &[None; NODES])?,
+        true => Cluster::on_hosts(node_config, dir, NODES)?,
         false => Cluster::on_this_host(node_config, dir, NODES)?,
     };
     start_cluster(&cluster)?;

@@ -14,7 +14,7 @@ pub(crate) fn one_way(from: &[usize], to: &[usize]) -> Vec<Link> {
 }
 
 /// The links between two groups of hosts, in both directions.
-pub(crate) fn between(one: &[usize], other: &[usize]) -> Vec<Link> {
+pub(super) fn between(one: &[usize], other: &[usize]) -> Vec<Link> {
     [one_way(one, other), one_way(other, one)].concat()
 }
 

@@ -19,7 +19,7 @@ const AFTER_ERROR: Duration = Duration::from_millis(10);
 pub(super) struct Client {
     shared: Arc<Shared>,
     number: usize,
-    /// The index of the current node among those that the client can reach.
+    /// The distance from the home node to the current one.
     at: usize,
     connection: Option<Connection>,
     /// The last value that the client saw of the counter that sends clients to their home nodes.
@@ -60,12 +60,12 @@ impl Client {
     }
 
     fn node(&self) -> usize {
-        self.shared.load_config.reach[self.number][self.at]
+        (self.number + self.at) % self.shared.addresses.len()
     }
 
     fn move_on(&mut self) {
         self.connection = None;
-        self.at = (self.at + 1) % self.shared.load_config.reach[self.number].len();
+        self.at = (self.at + 1) % self.shared.addresses.len();
         thread::sleep(AFTER_ERROR);
     }
 
@@ -177,9 +177,8 @@ mod tests {
     }
 
     fn first_sample(nodes: Vec<SocketAddr>, retry_for: Duration) -> Sample {
-        let reach = vec![(0..nodes.len()).collect()];
         let timeout = Duration::from_secs(30);
-        let load = Load::start(nodes, LoadConfig { reach, rate: 100, timeout, retry_for });
+        let load = Load::start(nodes, LoadConfig { clients: 1, rate: 100, timeout, retry_for });
         let load = load.expect("a thread");
         load.go();
         loop {
