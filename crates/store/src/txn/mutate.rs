@@ -1,5 +1,6 @@
 //! Mutators: each changes a value and encodes its effect, and cannot fail.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use trefoil_clock::Shards;
@@ -78,22 +79,13 @@ impl<'v> From<NewString<'v>> for NewValue<'v> {
     }
 }
 
-/// Aborts the process if a mutator panics. The value and the log may then differ, and recovery
+/// Aborts the process if `change` panics. The value and the log may then differ, and recovery
 /// restores a consistent state from the log.
-struct AbortOnUnwind;
-
-impl Drop for AbortOnUnwind {
-    fn drop(&mut self) {
-        // `mutation` forgets it when the mutation is done, so this runs only when unwinding.
-        std::process::abort();
-    }
-}
-
 #[inline(always)]
 pub(super) fn mutation<T>(change: impl FnOnce() -> T) -> T {
-    let guard = AbortOnUnwind;
+    let guard = DropGuard::new((), |()| std::process::abort());
     let result = change();
-    std::mem::forget(guard);
+    DropGuard::dismiss(guard);
     result
 }
 

@@ -3,6 +3,7 @@
 //! A command that runs a script behind the exclusive gate is first deferred. The event loop then
 //! runs it again outside its batch, at a point where a standby worker can take over the loop.
 
+use std::mem::DropGuard;
 use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -44,15 +45,6 @@ pub(super) struct Attached(NonNull<dyn Supervisor>);
 // SAFETY: it exists only while the worker is mutably borrowed, so it never changes threads.
 unsafe impl Send for Attached {}
 
-/// Detaches the supervisor, even after a panic.
-struct Detach<'w>(&'w mut Worker);
-
-impl Drop for Detach<'_> {
-    fn drop(&mut self) {
-        self.0.scripts.supervisor = None;
-    }
-}
-
 impl Worker {
     /// Turns deferral on, and returns the standby worker, which can never touch data.
     #[must_use]
@@ -81,7 +73,10 @@ impl Worker {
         self.scripts.supervisor = Some(Attached(NonNull::from(supervisor)));
         let run = if session.is_tracking() { Worker::run_tracked } else { Worker::run };
         let start = out.position();
-        let ran = run(Detach(self).0, session, args, &prepared, out);
+        // Detaches the supervisor, even after a panic.
+        let mut supervised = DropGuard::new(&mut *self, |worker| worker.scripts.supervisor = None);
+        let ran = run(&mut supervised, session, args, &prepared, out);
+        drop(supervised);
         if ran.flow == Flow::Continue {
             self.stats.note_sizes(session, &prepared, args, out.position() - start);
         }
