@@ -1,19 +1,24 @@
 //! Terminal output: headings, warnings, tables and errors.
 
+use std::io::{IsTerminal as _, stdout};
 use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
-use owo_colors::{OwoColorize, Stream};
+use owo_colors::Style;
 
 /// Prints a step's heading.
 pub fn heading(text: &str) {
-    let line = format!("\n== {text}");
-    println!("{}", line.if_supports_color(Stream::Stdout, |t| t.bold()));
+    print_styled(&format!("\n== {text}"), Style::new().bold());
 }
 
 /// Prints a highlighted warning.
 pub fn warn(text: &str) {
-    println!("{}", text.if_supports_color(Stream::Stdout, |t| t.yellow()));
+    print_styled(text, Style::new().yellow());
+}
+
+fn print_styled(line: &str, style: Style) {
+    let has_colors = stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    println!("{}", if has_colors { style } else { Style::new() }.style(line));
 }
 
 /// A table with these column names.
