@@ -17,8 +17,6 @@ pub(super) fn install() -> Result<()> {
     install_pinned("cargo-kevy.txt", &prefix, |pins| {
         let package = std::fs::read_to_string(pins)?;
         let mut install = workspace::cargo(&["install", package.trim(), "--locked", "--bin=kevy"]);
-        // It declares a newer Rust than Trefoil needs, but builds with ours.
-        install.arg("--ignore-rust-version").arg("--root").arg(&prefix);
-        workspace::run(&mut install).context("cannot build kevy")
+        workspace::run(install.arg("--root").arg(&prefix)).context("cannot build kevy")
     })
 }
