@@ -21,7 +21,7 @@ use crate::test::{pytest, run_pytest};
 use crate::{endurance, lab, peers, sim, tools, workspace};
 
 /// The version and commit of the release from which a rolling upgrade must work.
-const PREVIOUS_RELEASE: (&str, &str) = ("0.5.0", "1f7b18ed");
+const PREVIOUS_RELEASE: (&str, &str) = ("0.6.0", "d2e85b1d");
 
 /// A release that is too old for a rolling upgrade, so that all nodes must be stopped first.
 const OLDER_RELEASE: (&str, &str) = ("0.2.0", "2f5ffcc5");

@@ -108,7 +108,7 @@ defects! {
     DeposedWriteWins,
     /// A deposed primary's unconfirmed records are merged instead of being voided.
     DeposedRecordsApplied,
-    /// A record that spans partitions is sent in parts, as at the previous feature level.
+    /// A record that spans partitions is sent as one note for each partition.
     RecordSentInParts,
     /// A candidate begins its term although it has only a part of a record.
     BeginsOnHalfRecord,

@@ -14,9 +14,9 @@ pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
     /// The level of the previous release, which is the lowest at which a node runs.
-    pub const PREVIOUS: FeatureLevel = FeatureLevel(5);
+    pub const PREVIOUS: FeatureLevel = FeatureLevel(6);
     /// The level of this release.
-    pub const CURRENT: FeatureLevel = FeatureLevel(6);
+    pub const CURRENT: FeatureLevel = FeatureLevel(7);
 
     /// The first release that supports this level, unless that is a later one than this.
     #[must_use]

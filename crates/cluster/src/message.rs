@@ -117,10 +117,9 @@ pub(crate) enum Message {
     Silences(Vec<Silence>),
     /// Like `Join`, from a new node that replaces this damaged member.
     JoinReplacing(Join, NodeId),
-    /// Member to sole voter, or Raft leader to silent member, from feature level 6 on.
+    /// Member to sole voter, or Raft leader to silent member.
     Checkpoint(Checkpoint),
-    /// Follower to Raft leader, with each report while its replication link is silent. From feature
-    /// level 6 on.
+    /// Follower to Raft leader, with each report while its replication link is silent.
     LinkSilent,
 }
 
@@ -285,9 +284,9 @@ pub enum JoinRefused {
          add-shard`"
     )]
     NoShard(u32),
-    /// A Raft leader of release 0.5.0 that is new, and has not learned its feature level yet.
-    #[error("the Raft leader cannot admit a read replica yet")]
-    OldCluster,
+    /// Never sent. It keeps the numbers of the later variants, which postcard encodes.
+    #[error("the Raft leader gave no reason")]
+    Reserved,
     /// Under `cross-zone`, it has no zone or has changed it.
     #[error(
         "acks is cross-zone, so every data node needs a --zone and must keep its --zone and \

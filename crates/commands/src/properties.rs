@@ -40,8 +40,6 @@ impl Traits {
 
     // Routing.
 
-    /// It returns a cursor. A node of the previous release can continue only its own.
-    pub const CURSOR: Traits = Traits(1 << 9);
     /// It is a read that becomes a write if it ends in `W` and wins memcached's recache token.
     pub const MAY_CLAIM_TOKEN: Traits = Traits(1 << 10);
     /// Its BY and GET patterns can name keys of other slots.

@@ -47,7 +47,6 @@ const TUNING: &[(&str, &str)] = &[
         "list-max-ziplist-entries list-max-ziplist-value hash-max-zipmap-* glueoutputbuf",
         "These are obsolete in Redis too.",
     ),
-    ("degrade-after", "The wait for an absent follower follows `failover-timeout`."),
     ("shutdown-on-sigint shutdown-on-sigterm", "A stopping node always syncs its log."),
     (
         "tls-session-* tls-auto-reload-interval",

@@ -2,7 +2,6 @@
 //!
 //! Messages are encoded with postcard, are at most 4 MiB long, and travel on channel 1 of a
 //! membership link. A node without live membership closes such a link after the handshake.
-//! `MemoryAndCall` needs feature level 6.
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, NodeId, SortedMap};

@@ -15,7 +15,6 @@ use trefoil_node::auth::{self, Trust};
 use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket, Purpose, StreamHeader};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
-use trefoil_node::table::Names;
 use trefoil_replica::single_leader::replication::FollowerRow;
 use trefoil_transport::forward::{dial, dial_at};
 use trefoil_transport::socket::Transport;
@@ -81,9 +80,8 @@ impl NodeClient {
         let connector = CONNECTOR.get().ok_or(ErrorKind::NotConnected)?;
         let transport = dial(connector, node, to, timeout).map_err(io::Error::other)?.transport;
         let credential = auth::credential(node, login, connector.trust());
-        let (purpose, names) = (Purpose::Commands, Names::Original);
-        let header =
-            StreamHeader { purpose, user: login.name().into(), credential, names, client: None };
+        let purpose = Purpose::Commands;
+        let header = StreamHeader { purpose, user: login.name().into(), credential, client: None };
         let mut client = NodeClient::open(transport, &header, timeout)?;
         client.call(&[b"HELLO", b"3"])?;
         Ok(client)
@@ -187,12 +185,10 @@ impl NodeClient {
 }
 
 fn read_header(node: &Node, login: &Login, trust: Trust) -> StreamHeader {
-    let (credential, names) = (auth::credential(node, login, trust), Names::Original);
     StreamHeader {
         purpose: Purpose::Reads,
         user: login.name().into(),
-        credential,
-        names,
+        credential: auth::credential(node, login, trust),
         client: None,
     }
 }

@@ -37,7 +37,6 @@ pub enum Deletion {
     /// Like any write, it loses to a later one.
     LastWriterWins,
     /// It wins over the writes that have not seen it, and so does a value that is written after it.
-    /// The previous release cannot read it.
     Final,
 }
 
@@ -105,30 +104,14 @@ impl Catalog {
 
     /// Like [`Catalog::encode`], for the entries whose namespace and name `is_wanted` accepts.
     pub fn encode_some(&self, is_wanted: impl Fn(Namespace, &[u8]) -> bool, out: &mut Vec<u8>) {
-        self.encode_mapped(|entry| is_wanted(entry.namespace, entry.name), out);
-    }
-
-    /// Like [`Catalog::encode_some`], without generations, so that the previous release can read
-    /// it. The result serves only for [`Catalog::replace`], and must never be merged.
-    pub fn encode_copy(&self, is_wanted: impl Fn(Namespace, &[u8]) -> bool, out: &mut Vec<u8>) {
-        let select = |entry: &mut CatalogEntry<'_>| {
-            entry.generation = Hlc(0);
-            is_wanted(entry.namespace, entry.name)
-        };
-        self.encode_mapped(select, out);
-    }
-
-    /// Encodes the entries that `select` accepts, as it has left them.
-    fn encode_mapped(&self, select: impl Fn(&mut CatalogEntry<'_>) -> bool, out: &mut Vec<u8>) {
         let mut bytes = Vec::new();
         let registers = lock(&self.registers);
         for namespace in Namespace::ALL {
             for (name, register) in &registers[namespace as usize] {
                 let Register { generation, dot, .. } = *register;
                 let value = register.value.as_deref();
-                let mut entry = CatalogEntry { namespace, name, generation, dot, value };
-                if select(&mut entry) {
-                    entry.encode(&mut bytes);
+                if is_wanted(namespace, name) {
+                    CatalogEntry { namespace, name, generation, dot, value }.encode(&mut bytes);
                 }
             }
         }
@@ -246,9 +229,6 @@ mod tests {
                 assert_eq!(encoded, winner);
             }
         }
-        let mut copy = Vec::new();
-        merged(&[deleted]).encode_copy(|_, _| true, &mut copy);
-        assert_eq!(copy, [32, 0, 6, 0, 0, 2, 0, 1, b'a'], "a proxy of 0.5.0 reads it");
     }
 
     #[test]

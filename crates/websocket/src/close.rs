@@ -38,10 +38,8 @@ impl Close {
     pub(crate) fn of_reply(error: &[u8]) -> Close {
         let text = String::from_utf8_lossy(error);
         let (name, reason) = text.split_once(' ').unwrap_or((&text, ""));
-        let needs_level = matches!(
-            Refusal::parse(&text),
-            Some(Refusal::LevelRising | Refusal::LevelHeldBack | Refusal::OptionNeedsLevel)
-        );
+        let needs_level =
+            matches!(Refusal::parse(&text), Some(Refusal::LevelRising | Refusal::LevelHeldBack));
         let code = match Code::of(name) {
             // The limit is on elapsed time, so a busy node can refuse an ordinary edit.
             Some(Code::Err) if reason == trefoil_document::Error::TooSlow.to_string() => {

@@ -71,8 +71,8 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
         assert level(absent) == NEW
         absent.peer_port = int(absent.options["peer"].rpartition(":")[2])
         refusal = exchange(absent, hello(OLD, OLD, REPLICATION + b"\0"))
-        assert b"(release 0.5.0); the cluster is at feature level 6" in refusal
-        logs(absent, "upgrade the older node to release 0.6.0")
+        assert f"(release 0.{OLD}.0); the cluster is at feature level {NEW}".encode() in refusal
+        logs(absent, f"upgrade the older node to release 0.{NEW}.0")
     finally:
         deployment.kill()
 

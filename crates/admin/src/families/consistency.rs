@@ -6,7 +6,7 @@ mod outcome;
 mod reads;
 mod token;
 
-use trefoil_clock::{FeatureLevel, Hlc, NodeId, RegionId, Shards};
+use trefoil_clock::{Hlc, NodeId, RegionId, Shards};
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Group, RouteClass,
     Spec, Traits, parse_u64,
@@ -249,7 +249,6 @@ const SYNC: Command<NodeHandler> = Command::new(
     Spec {
         name: "sync",
         arity: 3,
-        level: FeatureLevel::CURRENT,
         summary: "Internal: exchanges this replica's writes with a majority of all zones.",
         args: &[Arg::required(
             "step",

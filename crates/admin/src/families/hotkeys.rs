@@ -1,6 +1,5 @@
 //! HOTKEYS: the keys that take the most time and bytes on this node, as in Redis 8.6.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits, parse_u64,
 };
@@ -20,7 +19,6 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         arity: -2,
         group: Group::Server,
         since: "8.6.0",
-        level: FeatureLevel::CURRENT,
         summary: "Commands that find the busiest keys.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
@@ -34,7 +32,6 @@ const SUBCOMMAND: Spec = Spec {
     flags: Flags::ADMIN.with(Flags::NOSCRIPT),
     group: Group::Server,
     since: "8.6.0",
-    level: FeatureLevel::CURRENT,
     tips: &["request_policy:special"],
     traits: Traits::PROXY_ASKS_LEADER,
     on_proxy: Availability::Yes,
@@ -276,8 +273,7 @@ fn write_ranges(slots: &[u16], reply: &mut Reply<'_>) {
     }
 }
 
-const HELP: Command<NodeHandler> =
-    Command::new(Spec { level: FeatureLevel::CURRENT, ..help(explain).spec }, explain);
+const HELP: Command<NodeHandler> = help(explain);
 
 fn explain(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     reply_help(

@@ -8,9 +8,8 @@ use trefoil_replication::single_leader::Shortage;
 /// Checks a step towards removing `removed` from the group of `node`.
 pub(super) fn check(node: &Node, removed: NodeId) -> Result<(), CommandError> {
     let shortage = if node.topology().is_managed() {
-        let (view, level) =
-            (node.replica.control_plane.view(), node.replica.feature_level.agreed());
-        view.and_then(|view| view.state.shortage_without(removed, &[], level))
+        let view = node.replica.control_plane.view();
+        view.and_then(|view| view.state.shortage_without(removed, &[]))
     } else {
         // Forgetting its only follower is how a REPLICAOF leader becomes a standalone node.
         let members = node.replica.replication.members();

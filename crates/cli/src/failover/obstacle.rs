@@ -149,9 +149,7 @@ impl Election<'_> {
         if up.is_empty() && !down.is_empty() && !(has_dropped && intent.is_forced) {
             let lost = match self.group().shard {
                 _ if has_dropped => {
-                    "To accept the loss of their newest writes, pass --force, or during an upgrade \
-                     see `trefoil cluster recover --help`."
-                        .into()
+                    "To accept the loss of their newest writes, pass --force.".into()
                 }
                 Some(shard) => {
                     format!(

@@ -209,7 +209,7 @@ fn list(options: &AskOptions) -> Result<()> {
         print(&lines(&json(&reply)))?;
         return Ok(());
     }
-    // It needs a leader and the current feature level, and the rules are worth showing without.
+    // It needs a leader, and the rules are worth showing without one.
     let default = connection.ask(&["HOME", "DEFAULT"]);
     let mut rules = Vec::from_iter(default.as_ref().ok().and_then(HomeRule::of_default));
     rules.extend(HomeRule::list(&reply));

@@ -94,9 +94,9 @@ fn info(digits: &str, role: &str) -> String {
         ("role", if role == "leader" { "master" } else { "slave" }),
         ("trefoil_role", role),
         ("trefoil_node", node.as_str()),
-        ("trefoil_version", "0.6.0"),
-        ("feature_level", "5"),
-        ("feature_level_supported", "6"),
+        ("trefoil_version", "0.7.0"),
+        ("feature_level", "6"),
+        ("feature_level_supported", "7"),
         ("uptime_in_seconds", "90"),
         ("used_memory", "1500000"),
         ("aof_last_write_status", "ok"),
@@ -190,9 +190,9 @@ cluster cc000000, 3 voters, seen from 127.0.0.1:7022, 1970-01-01 00:00:00 UTC
 
 MEMBERS
 node       clients          role       vote    state     lag                     place   memory    up     version
-11000000   127.0.0.1:7011   leader     voter   ok        -                       eu/a    1.4 MiB   90 s   0.6.0
-22000000   127.0.0.1:7022   follower   voter   in sync   3 rec, 2.4 KiB, 12 ms   eu/a    1.4 MiB   90 s   0.6.0
-33000000   127.0.0.1:7033   witness    voter   ok        -                       eu/a    1.4 MiB   90 s   0.6.0
+11000000   127.0.0.1:7011   leader     voter   ok        -                       eu/a    1.4 MiB   90 s   0.7.0
+22000000   127.0.0.1:7022   follower   voter   in sync   3 rec, 2.4 KiB, 12 ms   eu/a    1.4 MiB   90 s   0.7.0
+33000000   127.0.0.1:7033   witness    voter   ok        -                       eu/a    1.4 MiB   90 s   0.7.0
 
 KEYSPACES
 name      leader     epoch       electable                       acks                               failover    fsync      keys
@@ -230,6 +230,7 @@ fn the_short_page_has_one_incident_for_each_cause() {
     answers.swap(0, 1);
     answers[0].promise = Some(map([
         ("writes", text("refused: too few followers are attached")),
+        ("refusal", text("too few followers are attached")),
         ("cause", text("too-few-followers")),
     ]));
     answers[0].diverged = 1;
@@ -315,7 +316,7 @@ fn problems_are_listed_by_severity() {
     answers[0].diverged = 2;
     check(&answers, Health::Degraded, "run: trefoil diverged list --host 127.0.0.1 --port 7022");
 
-    // An alert takes a detail from its field. The previous release sends no such field.
+    // An alert takes a detail from its field. The field is optional.
     for (cause, (field, value), plain, detailed) in [
         ("log-failed", ("disk-usage", text("3 MB")), "its log\n", "its log; the disk holds 3 MB"),
         ("timers", ("advised-timeout-ms", number(900)), "timeout=MS", "timeout=900"),
@@ -359,13 +360,13 @@ fn a_dead_member_has_its_name_in_the_alert_and_the_advice() {
 fn an_unfinished_upgrade_is_a_note_that_names_the_old_nodes() {
     let mut answers = well();
     answers[0].info =
-        answers[0].info.replace("supported:6", "supported:5").replace("0.6.0", "0.5.0");
-    let note = "note      the upgrade is unfinished: the feature level is 5 and cannot rise to 6 \
-                while 22000000 (127.0.0.1:7022) runs release 0.5.0\n";
+        answers[0].info.replace("supported:7", "supported:6").replace("0.7.0", "0.6.0");
+    let note = "note      the upgrade is unfinished: the feature level is 6 and cannot rise to 7 \
+                while 22000000 (127.0.0.1:7022) runs release 0.6.0\n";
     check(&answers, Health::Healthy, note);
     let json = serde_json::to_value(status(&answers, 0)).expect("it is plain data");
-    assert_eq!(json["nodes"][1]["version"], "0.5.0");
-    assert_eq!(json["nodes"][1]["feature-level-supported"], 5);
+    assert_eq!(json["nodes"][1]["version"], "0.6.0");
+    assert_eq!(json["nodes"][1]["feature-level-supported"], 6);
     assert_eq!(json["upgrade"]["finished"], false);
     assert_eq!(json["upgrade"]["waiting-for"][0]["node"], name("22"));
 }
@@ -374,8 +375,8 @@ fn an_unfinished_upgrade_is_a_note_that_names_the_old_nodes() {
 fn only_a_release_before_the_previous_one_is_unsupported() {
     for (info, expected) in [
         ("trefoil_version:0.1.0", true),
-        ("trefoil_version:0.4.0\r\nfeature_level_supported:4", true),
-        ("trefoil_version:0.5.0\r\nfeature_level:2\r\nfeature_level_supported:5", false),
+        ("trefoil_version:0.5.0\r\nfeature_level_supported:5", true),
+        ("trefoil_version:0.6.0\r\nfeature_level:5\r\nfeature_level_supported:6", false),
         ("", false),
     ] {
         let answer = Answer::new(Contact::default(), &map([("info", text(info))]));

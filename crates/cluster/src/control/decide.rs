@@ -54,7 +54,6 @@ impl Control {
             options: &self.options.controller,
             may_admit: self.state.is_managed() || is_settled,
             lease_ms: self.options.lease_ms,
-            level: self.level,
         }
     }
 

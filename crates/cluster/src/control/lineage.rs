@@ -8,7 +8,7 @@
 //! The nodes of one history agree on all committed entries, so a checkpoint never stops a node that
 //! has its latest directory, however old or delayed the checkpoint is.
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 
 use super::{Action, Control, Event, OldCopy};
 use crate::message::{Checkpoint, Datagram, Message};
@@ -117,7 +117,7 @@ impl Control {
         // with the news that the node was removed.
         let registers = self.registration_ms().is_some_and(|at_ms| at_ms <= now_ms);
         let is_due = registers || self.lineage.next_ms <= now_ms;
-        if !is_due || self.level < FeatureLevel::CURRENT || self.is_joining() {
+        if !is_due || self.is_joining() {
             return;
         }
         self.lineage.next_ms = now_ms.saturating_add(SEND_MS);

@@ -47,7 +47,7 @@ mod vote;
 
 use std::collections::VecDeque;
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position, ShardId, SortedMap, SortedSet};
+use trefoil_clock::{Epoch, NodeId, Position, ShardId, SortedMap, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Controller, Damping, Decision};
@@ -110,7 +110,6 @@ pub struct Control {
     local: LocalReport,
     memory: Memory,
     has_unread_changes: bool,
-    level: FeatureLevel,
     watches: Watches,
     /// Whether this process has been a voter, or has learned that its vote is not needed.
     is_vote_decided: bool,
@@ -184,11 +183,6 @@ impl Control {
     /// removal.
     pub fn set_unread_changes(&mut self, has_unread_changes: bool) {
         self.has_unread_changes = has_unread_changes;
-    }
-
-    /// Takes the cluster's feature level, which limits the commands that this node proposes.
-    pub fn set_feature_level(&mut self, level: FeatureLevel) {
-        self.level = level;
     }
 
     /// Reports that `node` has closed its last connection to this one. The kernel does that at once

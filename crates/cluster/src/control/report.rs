@@ -4,7 +4,7 @@
 //! Reports carry the generation and a sequence number, so the Raft leader can discard reordered
 //! ones.
 
-use trefoil_clock::{Epoch, FeatureLevel};
+use trefoil_clock::Epoch;
 
 use super::{Action, Control};
 use crate::message::{Message, Report};
@@ -58,7 +58,7 @@ impl Control {
         let (intact, has_unread_changes) = (local.intact, self.has_unread_changes);
         let memory = self.memory;
         let used = memory.limit.map(|limit| (limit, memory.data * 100 / limit.max(1)));
-        let is_link_silent = local.is_link_silent && self.level >= FeatureLevel::CURRENT;
+        let is_link_silent = local.is_link_silent;
         let status = Some(Status {
             led,
             fenced,

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use trefoil_clock::{ClusterId, FeatureLevel, ShardId, SortedMap};
+use trefoil_clock::{ClusterId, ShardId, SortedMap};
 
 use super::address_book::AddressBook;
 use super::apply::Revocations;
@@ -121,7 +121,6 @@ impl Control {
             local: LocalReport::default(),
             memory: Memory::default(),
             has_unread_changes: false,
-            level: FeatureLevel::PREVIOUS,
             watches: Watches::default(),
             is_vote_decided: false,
             was_electable: false,

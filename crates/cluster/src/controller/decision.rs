@@ -1,7 +1,7 @@
 //! The inputs and outputs of a controller.
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, NodeId, ShardId, SortedMap};
+use trefoil_clock::{NodeId, ShardId, SortedMap};
 
 use super::{ControllerOptions, Damping};
 use crate::event::Event;
@@ -37,19 +37,12 @@ pub(crate) struct ControllerInput<'a> {
     pub(crate) may_admit: bool,
     /// The length of a lease under the default `failover-timeout`.
     pub(crate) lease_ms: u64,
-    /// The cluster's feature level.
-    pub(crate) level: FeatureLevel,
 }
 
 impl ControllerInput<'_> {
     /// Adapts one of the options to `failover-timeout`.
     pub(super) fn scale(&self, ms: u64) -> u64 {
         self.state.timers.scale(ms)
-    }
-
-    /// Whether all members know [`Command::Impose`].
-    pub(super) fn may_impose(&self) -> bool {
-        self.level >= FeatureLevel::CURRENT
     }
 
     pub(super) fn alive_ms(&self) -> u64 {

@@ -64,7 +64,7 @@ impl ShardController {
             return Some(Err(error));
         }
         let is_vacant = shard.granted == Granted::Revoked || self.is_silent(input, shard);
-        let may_impose = is_vacant && force == Force::Yes && input.may_impose();
+        let may_impose = is_vacant && force == Force::Yes;
         if let Some(to) = to.filter(|to| !shard.electable.contains(to) && !may_impose) {
             return Some(Err(RequestError::NotFit(ElectionBlocker::Asked(to))));
         }

@@ -289,7 +289,7 @@ impl Controller {
         }
         let leaving = self.maintenance.leaving.keys().chain(self.maintenance.left.keys());
         if let Some(shortage) =
-            input.state.shortage_without(node, &Vec::from_iter(leaving.copied()), input.level)
+            input.state.shortage_without(node, &Vec::from_iter(leaving.copied()))
             && input.state.shards.values().all(|shard| shard.leader != node)
         {
             return Next::refuse(shortage.refusal());

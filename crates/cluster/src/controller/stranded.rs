@@ -6,7 +6,7 @@
 //! Every commit needs a member of each election quorum. If the followers that hear nothing from the
 //! leader are such a quorum, the leader cannot commit, and they can elect a successor without it.
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position, SortedMap};
+use trefoil_clock::{Epoch, NodeId, Position, SortedMap};
 
 use super::{ControllerInput, Fitness, ShardController};
 use crate::state::Shard;
@@ -72,9 +72,7 @@ impl ShardController {
         let can_lead = |node: &NodeId| {
             is_unreached(*node) && self.fitness(input, shard, *node) == Fitness::Fit
         };
-        // A node of the previous release could not decode the revocation's reason.
-        input.level >= FeatureLevel::CURRENT
-            && self.silent_links.epoch == shard.epoch
+        self.silent_links.epoch == shard.epoch
             && shard.electable.iter().any(can_lead)
             && input.state.is_election_quorum(shard, is_unreached)
     }

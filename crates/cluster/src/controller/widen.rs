@@ -20,9 +20,6 @@ impl ShardController {
         reports: &SortedMap<NodeId, FencedReport>,
         waited: bool,
     ) -> Poll<Option<Shard>> {
-        if !input.may_impose() {
-            return Poll::Ready(None);
-        }
         let all = || with_electable(shard, input.state.nodes_of(self.shard));
         // The only electable node has lost power, and a follower may still have its last records.
         let is_doubtful = reports.get(&shard.leader).is_some_and(|it| it.present && !it.intact);

@@ -341,8 +341,8 @@ fn the_bytes_of_a_report_are_pinned() {
     let bytes = b"\x07\x07\x06\x05\x02us\x01\x01\x08\x03h:1\x01\x06\x05\xac\x02\x01";
     assert_eq!(report.encode(), bytes);
     assert_eq!(Report::decode(&[&bytes[..], b"later"].concat()), Some(report));
-    // A new node of release 0.5.0 is at level 2.
-    assert!(Report::decode(b"\x07\x05\x02\x02\x00\x01\x00\x01").is_some());
+    // A new node of release 0.6.0 is at level 5.
+    assert!(Report::decode(b"\x07\x06\x05\x05\x00\x01\x00\x01").is_some());
     assert!((0..bytes.len()).all(|end| Report::decode(&bytes[..end]).is_none()));
     assert_eq!(
         Report::decode(b"\x07\x06\x05\x06\x00\x01\x00\x00"),

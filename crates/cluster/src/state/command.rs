@@ -159,7 +159,7 @@ pub enum RevokeReason {
     Resigned(ResignReason),
     /// An operator requested a failover, and the leader did not hand over.
     Forced,
-    /// The leader held its lease, but its log did not reach the followers. From level 6.
+    /// The leader held its lease, but its log did not reach the followers.
     Stranded,
 }
 

@@ -4,7 +4,7 @@
 //! committed log satisfies the new rule (rule 10).
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{FeatureLevel, ShardId, SortedSet};
+use trefoil_clock::{ShardId, SortedSet};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 use super::{ControlState, Drain, Location};
@@ -58,7 +58,8 @@ pub struct KeyspacePolicy {
     pub origin: PolicyOrigin,
     /// When a write is acknowledged. [`ControlState::adapt`] gives the value that applies.
     pub acks: AckPolicy,
-    /// 0 if an operator has set `on-lost-acks`. Releases up to 0.5.0 have `degrade-after` here.
+    /// 0 if an operator has set `on-lost-acks`. A control log of release 0.5.0 or earlier has
+    /// `degrade-after` here.
     pub on_lost_mark: u64,
     /// Whether failover is automatic.
     pub failover: Failover,
@@ -89,16 +90,12 @@ impl KeyspacePolicy {
         self.on_lost_mark = 0;
     }
 
-    /// The policy as a change proposes it. Below the current level, any change makes `acks` a
-    /// chosen one, so that has to be the value `in_force`.
+    /// The policy as a change proposes it. Unless the change sets `acks`, the origin stays.
     #[must_use]
-    pub fn proposed_at(self, level: FeatureLevel, in_force: AckPolicy) -> KeyspacePolicy {
+    pub fn proposed(self) -> KeyspacePolicy {
         match self.origin {
             PolicyOrigin::Chosen => self,
-            _ if level >= FeatureLevel::CURRENT => {
-                KeyspacePolicy { origin: PolicyOrigin::Unchanged, ..self }
-            }
-            _ => KeyspacePolicy { origin: PolicyOrigin::Chosen, acks: in_force, ..self },
+            _ => KeyspacePolicy { origin: PolicyOrigin::Unchanged, ..self },
         }
     }
 

@@ -146,7 +146,7 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         Place::Word(|s| &s.network.publish_across_regions),
         "auto",
         "In multi-leader mode, also sends the messages that are published in this region to \
-         subscribers in the other regions. `auto` does, once the feature level allows it.",
+         subscribers in the other regions. `auto` is the same as `yes`.",
     ),
 ];
 

@@ -59,13 +59,10 @@ impl NetworkSettings {
     /// The values of `publish-across-regions`.
     pub(crate) const PUBLISH_WORDS: &[&str] = &["auto", "yes", "no"];
 
-    /// Whether published messages go to the other regions. `None` if the feature level decides.
+    /// Whether published messages go to the other regions.
     #[must_use]
-    pub fn publishes_across_regions(&self) -> Option<bool> {
-        match self.publish_across_regions.load(Relaxed) {
-            0 => None,
-            word => Some(word == 1),
-        }
+    pub fn publishes_across_regions(&self) -> bool {
+        Self::PUBLISH_WORDS[usize::from(self.publish_across_regions.load(Relaxed))] != "no"
     }
 
     /// The parameter `cluster-name`, which may be empty.

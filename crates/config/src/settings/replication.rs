@@ -110,7 +110,7 @@ pub struct ReplicationSettings {
 /// The writes that run on a primary in leaderless mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OrderedWrites {
-    /// `All` wherever the quorums and the feature level allow it, and otherwise `Conditional`.
+    /// `All` wherever the quorums allow it, and otherwise `Conditional`.
     Auto,
     /// Only those that test or take a value.
     Conditional,

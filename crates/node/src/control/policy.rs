@@ -156,8 +156,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if is_covered(agreed) || self.policy.is_some_and(is_covered) {
             return;
         }
-        let policy = KeyspacePolicy { origin, acks, on_lost_mark, ..agreed };
-        let policy = policy.proposed_at(self.node.replica.feature_level.agreed(), acks);
+        let policy = KeyspacePolicy { origin, acks, on_lost_mark, ..agreed }.proposed();
         self.policy = Some(policy);
         let keyspace = DEFAULT_KEYSPACE.to_owned();
         self.control.request(self.now_ms, Request::SetPolicy { keyspace, policy }, out);

@@ -13,7 +13,6 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let now_ms = self.now_ms;
         let mut out = Vec::new();
         let free = self.node.replica.settings.replication.failovers_free();
-        self.control.set_feature_level(self.node.replica.feature_level.agreed());
         self.control.limit_failovers(now_ms, free, &mut out);
         // This precedes the report, which shows that the node no longer leads, but not why.
         if let Some(resigned) = self.node.replica.control_plane.proposals.take_resigned() {

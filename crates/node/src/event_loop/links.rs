@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
+use trefoil_clock::{NodeId, SortedMap};
 use trefoil_wire::mux::{Event, Mux};
 
 use super::stream::{SharedMux, Stream};
@@ -23,7 +23,6 @@ use crate::event_loop::{
 };
 use crate::node::Node;
 use crate::session::Login;
-use crate::table::Names;
 
 /// The token of a link is its id with this bit. The token of a client is its slab key.
 const LINK_BIT: usize = 1 << (usize::BITS - 2);
@@ -51,7 +50,6 @@ impl LinkId {
 pub(super) struct StreamRequest<'a> {
     pub(super) to: NodeId,
     pub(super) purpose: Purpose,
-    pub(super) names: Names,
     /// The user that the remote session runs as.
     pub(super) login: &'a Login,
     /// The client whose commands it carries.
@@ -63,7 +61,6 @@ pub(super) struct StreamRequest<'a> {
 /// The events of one link.
 pub(super) struct Activity {
     pub(super) mux: SharedMux,
-    pub(super) level: FeatureLevel,
     /// `None` if this worker dialed the link.
     pub(super) origin: Option<Origin>,
     pub(super) events: Vec<Event>,
@@ -89,10 +86,6 @@ struct Link {
     is_write_blocked: bool,
     /// The node at the other end.
     peer: NodeId,
-    /// The protocol version that the handshake has chosen.
-    level: FeatureLevel,
-    /// A stream was opened since the last read. Even the previous release answers that at once.
-    awaits_answer: bool,
     /// For how long this worker has been running without reading a byte from the link.
     silent_ms: u64,
     /// When the link last had a stream, on the monotonic clock.
@@ -119,7 +112,7 @@ impl Links {
         request: &StreamRequest<'_>,
         environment: &mut dyn Environment,
     ) -> Stream {
-        let StreamRequest { to, purpose, names, login, client, token } = *request;
+        let StreamRequest { to, purpose, login, client, token } = *request;
         let (is_own, now_ms) = (to == node.id, environment.monotonic_ms());
         let id = match self.current.get(&to) {
             Some(id) if self.links.contains_key(id) => *id,
@@ -138,9 +131,9 @@ impl Links {
         let trust = if is_own && !passes_password { Trust::SameNode } else { environment.trust() };
         let credential = auth::credential(node, login, trust);
         let (user, client) = (login.name().into(), client.cloned());
-        let header = StreamHeader { purpose, user, credential, names, client };
+        let header = StreamHeader { purpose, user, credential, client };
         let link = self.links.get_mut(&id).expect("it was just found or added");
-        (link.used_ms, link.awaits_answer) = (now_ms, true);
+        link.used_ms = now_ms;
         let stream = link.mux.lock().open(&header.encode(), token);
         link.mux.stream(stream)
     }
@@ -162,8 +155,6 @@ impl Links {
             has_ended: false,
             is_write_blocked: false,
             peer,
-            level: FeatureLevel::CURRENT,
-            awaits_answer: false,
             silent_ms: 0,
             used_ms: now_ms,
         };
@@ -189,14 +180,13 @@ impl Links {
     ) {
         let Some(link) = self.links.get_mut(&id) else { return };
         assert!(matches!(link.carrier, Carrier::Dialing), "a dial has one outcome");
-        let registered = result.and_then(|PeerSocket { mut socket, unread, level }| {
+        let registered = result.and_then(|PeerSocket { mut socket, unread }| {
             environment.register(id.token(), &mut *socket).map_err(|error| error.to_string())?;
             link.early = unread;
             link.mux.lock().allow_growth();
-            if link.origin.is_none() && level >= FeatureLevel::CURRENT {
+            if link.origin.is_none() {
                 link.mux.lock().start_heartbeats();
             }
-            link.level = level;
             Ok(socket)
         });
         link.carrier = registered.map_or_else(Carrier::Failed, Carrier::Socket);
@@ -247,8 +237,7 @@ impl Links {
             if let Err(error) = &result {
                 link.mux.lock().fail(&error.to_string(), &mut events);
             }
-            let Link { origin, level, .. } = *link;
-            activities.push(Activity { mux: link.mux.clone(), level, origin, events });
+            activities.push(Activity { mux: link.mux.clone(), origin: link.origin, events });
             result.is_ok()
         });
         activities
@@ -288,7 +277,7 @@ impl Links {
         if !self.queue_heartbeats(now_ms) {
             return;
         }
-        for link in self.links.values_mut().filter(|link| link.expects_input()) {
+        for link in self.links.values_mut().filter(|link| link.has_heartbeats()) {
             // Periods are counted, so that a stall of this worker is not blamed on the other end.
             link.silent_ms += HEARTBEAT_MS;
             if link.silent_ms >= timeout_ms && !is_planted(Defect::SilentLinkKept) {
@@ -321,16 +310,11 @@ impl Links {
 }
 
 impl Link {
-    /// Whether both ends send heartbeats. The dialer decides, because the previous release and the
-    /// blocking clients of a node's own threads send none.
+    /// Whether both ends send heartbeats. The dialer decides, because the blocking clients of a
+    /// node's own threads send none.
     fn has_heartbeats(&self) -> bool {
-        let has_started = self.origin.is_none() && self.level >= FeatureLevel::CURRENT;
         matches!(self.carrier, Carrier::Socket(_))
-            && (has_started || self.mux.lock().has_received_heartbeat())
-    }
-
-    fn expects_input(&self) -> bool {
-        self.has_heartbeats() || self.awaits_answer && matches!(self.carrier, Carrier::Socket(_))
+            && (self.origin.is_none() || self.mux.lock().has_received_heartbeat())
     }
 
     fn has_input(&self) -> bool {
@@ -365,7 +349,7 @@ impl Link {
                 Ok(len) => {
                     receive(&scratch[..len])?;
                     total += len;
-                    (self.silent_ms, self.awaits_answer) = (0, false);
+                    self.silent_ms = 0;
                     self.is_readable =
                         len == scratch.len() || self.has_ended || socket.reads_in_pieces();
                 }

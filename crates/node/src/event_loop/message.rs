@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 use trefoil_replica::feed::change_slots::Target;
 
 use super::environment::LinkId;
@@ -59,14 +59,12 @@ pub struct PeerSocket {
     pub socket: Box<dyn Socket>,
     /// Bytes that arrived together with the handshake.
     pub unread: Vec<u8>,
-    /// The protocol version that the handshake has chosen.
-    pub level: FeatureLevel,
 }
 
 impl PeerSocket {
-    /// A connection that needs no handshake, because this release runs both of its ends.
+    /// A connection that has had no handshake.
     pub fn new(socket: impl Socket) -> PeerSocket {
-        PeerSocket { socket: Box::new(socket), unread: Vec::new(), level: FeatureLevel::CURRENT }
+        PeerSocket { socket: Box::new(socket), unread: Vec::new() }
     }
 }
 

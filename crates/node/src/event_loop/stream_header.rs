@@ -1,12 +1,11 @@
 //! The header that opens a stream of a forwarding link.
 //!
 //! It is a [`StreamHeader`] in postcard, so the order of fields and variants is part of the
-//! protocol. Up to three optional parts follow, each only with those before it:
+//! protocol. Up to three parts follow, each only with those before it:
 //!
-//! 1. A byte that is 1 if commands have their original names. Otherwise they have the names that
-//!    `rename-command` gives them on the target.
+//! 1. The byte 1. Without it, release 0.6.0 would apply its `rename-command` to the stream.
 //! 2. A byte with the hops of [`Purpose::RelayedCommands`], or 0 with any other purpose.
-//! 3. A [`StreamClient`], which release 0.5.0 ignores. [`Purpose::Commands`] never has one.
+//! 3. A [`StreamClient`]. [`Purpose::Commands`] never has one.
 
 use std::net::SocketAddr;
 
@@ -22,8 +21,7 @@ use crate::table::Names;
 pub enum Purpose {
     /// Runs commands on the target, or refuses them with NOTDONE.
     Commands,
-    /// Carries editors' presence from a follower of the target, as PUBLISH commands. A new node of
-    /// release 0.5.0 also relays its clients' messages this way.
+    /// Carries editors' presence from a follower of the target, as PUBLISH commands.
     MessagesFromFollower,
     /// The same from another leaderless node, region or shard.
     MessagesFromPeer,
@@ -67,6 +65,14 @@ impl Purpose {
         use Purpose::{Census, Events, Eviction, Messages};
         !matches!(self, Census { .. } | Events(_) | Eviction { .. } | Messages { .. })
     }
+
+    /// What the names of the stream's commands mean.
+    pub(super) fn names(self) -> Names {
+        match self {
+            Purpose::MessagesFromFollower | Purpose::MessagesFromPeer => Names::Messages,
+            _ => Names::Original,
+        }
+    }
 }
 
 /// The first frame of a stream.
@@ -80,9 +86,6 @@ pub struct StreamHeader {
     /// Authenticates `user`.
     #[serde(with = "CredentialFormat")]
     pub credential: Credential,
-    /// [`Names::Original`] is encoded as one more byte.
-    #[serde(skip)]
-    pub names: Names,
     /// Set if the commands are a client's, and not the dialer's own.
     #[serde(skip)]
     pub client: Option<StreamClient>,
@@ -123,13 +126,13 @@ impl StreamHeader {
     /// Encodes the header.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_vec(self).expect("a vector takes any header");
-        let names = (self.names == Names::Original).then_some(ORIGINAL_NAMES);
+        bytes.push(ORIGINAL_NAMES);
         // After `Commands`, a second byte would make the stream a relayed one.
         let client = self.client.as_ref().filter(|_| self.purpose != Purpose::Commands);
         match self.purpose {
-            Purpose::RelayedCommands(hops) => bytes.extend([names.unwrap_or(0), hops]),
-            _ if client.is_some() => bytes.extend([names.unwrap_or(0), 0]),
-            _ => bytes.extend(names),
+            Purpose::RelayedCommands(hops) => bytes.push(hops),
+            _ if client.is_some() => bytes.push(0),
+            _ => {}
         }
         if let Some(client) = client {
             bytes.extend(postcard::to_vec(client).expect("a vector takes any client"));
@@ -140,11 +143,6 @@ impl StreamHeader {
     /// Returns `None` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Option<StreamHeader> {
         let (header, rest) = postcard::take_from_bytes::<StreamHeader>(bytes).ok()?;
-        let names = match (header.purpose, rest) {
-            (Purpose::MessagesFromFollower | Purpose::MessagesFromPeer, _) => Names::Messages,
-            (_, [ORIGINAL_NAMES, ..]) => Names::Original,
-            _ => Names::Verbatim,
-        };
         let purpose = match (header.purpose, rest) {
             (Purpose::Commands, [_, hops, ..]) => Purpose::RelayedCommands(*hops),
             (purpose, _) => purpose,
@@ -157,7 +155,7 @@ impl StreamHeader {
             }
             _ => None,
         };
-        Some(StreamHeader { purpose, names, client, ..header })
+        Some(StreamHeader { purpose, client, ..header })
     }
 }
 
@@ -167,15 +165,11 @@ mod tests {
 
     #[test]
     fn hops_follow_the_header_of_a_command_stream() {
-        for (names, byte) in [(Names::Original, 1), (Names::Verbatim, 0)] {
-            let (purpose, credential) = (Purpose::RelayedCommands(2), Credential::Link);
-            let (user, client) = (b"u".into(), None);
-            let bytes = StreamHeader { purpose, user, credential, names, client }.encode();
-            assert_eq!(bytes, [0, 1, b'u', 0, byte, 2]);
-            for (len, purpose) in [(6, purpose), (5, Purpose::Commands)] {
-                let header = StreamHeader::decode(&bytes[..len]).expect("it is valid");
-                assert!(header.purpose == purpose && header.names == names);
-            }
+        let (purpose, credential) = (Purpose::RelayedCommands(2), Credential::Link);
+        let bytes = StreamHeader { purpose, user: b"u".into(), credential, client: None }.encode();
+        assert_eq!(bytes, [0, 1, b'u', 0, 1, 2]);
+        for (len, purpose) in [(6, purpose), (5, Purpose::Commands), (4, Purpose::Commands)] {
+            assert_eq!(StreamHeader::decode(&bytes[..len]).expect("it is valid").purpose, purpose);
         }
     }
 
@@ -183,8 +177,7 @@ mod tests {
     fn the_client_comes_last_and_must_have_a_printable_name() {
         let (purpose, credential) = (Purpose::RecordedCommands, Credential::Link);
         let client = Some(StreamClient { address: ([10, 0, 0, 7], 80).into(), name: b"n".into() });
-        let (user, names) = (b"u".into(), Names::Original);
-        let header = StreamHeader { purpose, user, credential, names, client };
+        let header = StreamHeader { purpose, user: b"u".into(), credential, client };
         let mut bytes = header.encode();
         assert_eq!(bytes, [5, 1, b'u', 0, 1, 0, 0, 10, 0, 0, 7, 80, 1, b'n']);
         assert_eq!(StreamHeader::decode(&bytes).expect("it is valid").client, header.client);

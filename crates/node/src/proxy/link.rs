@@ -11,8 +11,7 @@
 //! * A message is sent once the writes before it are committed. The leader leaves out those that it
 //!   got from another shard or from this proxy.
 //! * They are only editors' presence and the nodes' own messages. Clients' messages and keyspace
-//!   events travel on side streams, but a node of release 0.5.0 also sends here the events that its
-//!   own flags select.
+//!   events travel on side streams.
 
 /// The proxy's request for the next report.
 pub(super) const POLL: &[u8] = b"poll";

@@ -54,7 +54,7 @@ pub struct Report {
     /// It follows the appendix, unless it is empty and last.
     #[serde(skip)]
     pub(super) migration: Migration,
-    /// It comes last, from the leader of a region on a link of level 6.
+    /// It comes last, from the leader of a region.
     #[serde(skip)]
     pub(super) region_state: Option<RegionState>,
 }
@@ -241,8 +241,7 @@ impl Reporter {
             Appendix { replicas: node.replica_count(), member, figures, homes, alternates };
         let bytes = postcard::to_vec(&(&report, appendix));
         let leads_region = report.leading.is_some() && node.topology().mode == Mode::MultiLeader;
-        let region =
-            (leads_region && link_level >= FeatureLevel::CURRENT).then(|| RegionState::of(node));
+        let region = leads_region.then(|| RegionState::of(node));
         report.migration.append_to(bytes.expect("a vector takes any report"), region.as_ref())
     }
 
@@ -275,7 +274,7 @@ impl Reporter {
             let is_user = |namespace, name: &[u8]| {
                 namespace == Namespace::Users && !revocation::is_entry(name)
             };
-            catalog.encode_copy(is_user, &mut users);
+            catalog.encode_some(is_user, &mut users);
             let describe = |it: &Arc<Account>| (it.name.to_vec(), it.user.describe());
             let file_users = node.users().from_file.iter().map(describe).collect();
             let table = committed_epoch.map(|_| replication.epochs()).unwrap_or_default();

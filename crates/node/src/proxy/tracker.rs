@@ -327,7 +327,7 @@ impl Tracker {
             return;
         }
         node.replica.replication.set_identity(Identity { node: node.id, cluster: report.cluster });
-        // A new node of release 0.5.0 reports a lower level for its first seconds.
+        // A new node of release 0.6.0 reports a lower level for its first seconds.
         let [required, agreed] = [report.levels.required, report.levels.agreed]
             .map(|level| level.max(FeatureLevel::PREVIOUS));
         node.replica.feature_level.set(Levels { required, agreed });

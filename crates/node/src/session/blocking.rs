@@ -114,11 +114,6 @@ impl Session {
         call.is_some_and(|call| now_ms.abs_diff(call.arrived_ms) > PROMPT_MS)
     }
 
-    /// Whether this is a stream whose dialer pins reads.
-    pub(crate) fn dialer_pins(&self) -> bool {
-        self.freshness.as_ref().is_some_and(|it| it.dialer_pins)
-    }
-
     /// Notes that the stream's next blocking command has been blocked on a primary that was lost.
     pub fn announce_doubt(&mut self, mark: IdleMark) {
         self.freshness.get_or_insert_default().announced_doubt = Some(mark);

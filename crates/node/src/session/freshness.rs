@@ -66,8 +66,6 @@ pub struct Freshness {
     pub(crate) peer_generation: Option<u64>,
     /// On such a session, the node or proxy that forwards the commands.
     pub(crate) sender: Option<NodeId>,
-    /// That node is told what a read's `$` means, and then sends the read again.
-    pub(crate) dialer_pins: bool,
     /// CONSISTENCY R and W, as indexes into [`trefoil_config::settings::QUORUMS`]. `None` selects
     /// the keyspace's value.
     pub quorums: [Option<u8>; 2],

@@ -32,11 +32,8 @@ pub enum Names {
     /// The memcached or WebSocket gateway. Its clients cannot supply a new name, so a renamed
     /// command is closed to them.
     Gateway,
-    /// A forwarding stream that uses the original names.
+    /// A forwarding stream, which uses the original names.
     Original,
-    /// A stream without commands, or one from a new node of release 0.5.0, which passes on its
-    /// clients' names until it has a feature level. They are taken to be this node's.
-    Verbatim,
     /// A stream of messages that were published on another node.
     Messages,
 }
@@ -49,7 +46,7 @@ impl Names {
     }
 
     fn are_original(self) -> bool {
-        !matches!(self, Names::Client | Names::Verbatim)
+        self != Names::Client
     }
 }
 
@@ -146,9 +143,6 @@ impl Table {
             Names::Gateway if entry.spec.name == "auth" => is_enabled,
             Names::Gateway | Names::Messages => unchanged.is_some(),
             Names::Original => is_enabled || call_has(Traits::STREAM_PROTOCOL),
-            // MULTI stands for the client's.
-            Names::Verbatim if entry.is_multi() => is_enabled,
-            Names::Verbatim => call_has(Traits::STREAM_PROTOCOL),
         };
         is_allowed.then_some(entry)
     }
@@ -234,16 +228,16 @@ mod tests {
         let find = |name: &str| {
             let mut call = OwnedArgs::default();
             call.push(&[name.as_bytes()]);
-            [Names::Client, Names::Verbatim, Names::Original, Names::Gateway]
+            [Names::Client, Names::Original, Names::Gateway]
                 .map(|names| table.find_for(names, call.args()).map_or("", |it| it.spec.name))
         };
-        assert_eq!(find("INCR"), ["incr"; 4]);
-        assert_eq!(find("DEL"), ["get", "get", "del", ""]);
-        assert_eq!(find("SET"), ["", "", "set", ""]);
-        assert_eq!(find("PUT"), ["set", "set", "", ""]);
-        assert_eq!(find("MC.SET"), ["", "", "mc.set", ""]);
-        assert_eq!(find("FLUSHDB"), [""; 4]);
-        assert_eq!(find("MC.EXPIREALL"), [""; 4]);
+        assert_eq!(find("INCR"), ["incr"; 3]);
+        assert_eq!(find("DEL"), ["get", "del", ""]);
+        assert_eq!(find("SET"), ["", "set", ""]);
+        assert_eq!(find("PUT"), ["set", "", ""]);
+        assert_eq!(find("MC.SET"), ["", "mc.set", ""]);
+        assert_eq!(find("FLUSHDB"), [""; 3]);
+        assert_eq!(find("MC.EXPIREALL"), [""; 3]);
     }
 
     #[test]
@@ -253,7 +247,7 @@ mod tests {
             let (local, original) = (local.as_bytes(), original.as_bytes());
             assert_eq!(table.translate(local, Names::Client, Names::Original), Some(original));
             assert_eq!(table.translate(original, Names::Original, Names::Client), Some(local));
-            assert_eq!(table.translate(local, Names::Client, Names::Verbatim), None);
+            assert_eq!(table.translate(local, Names::Client, Names::Client), None);
         }
         assert_eq!(table.translate(b"INCR", Names::Client, Names::Original), None);
         assert_eq!(table.translate(b"INCR", Names::Original, Names::Client), None);

@@ -1,6 +1,6 @@
 //! Writes by server commands. They need a [`Permit`] as data commands do.
 
-use trefoil_clock::{FeatureLevel, Shards};
+use trefoil_clock::Shards;
 use trefoil_cluster::state::FIRST_SHARD;
 use trefoil_commands::{CommandError, Events};
 use trefoil_replica::single_leader::slots::stored_holdings;
@@ -170,7 +170,7 @@ impl NodeCall<'_> {
             let changes = plan(node)?;
             check_size(&changes)?;
             reply(&changes, &mut Reply::new(out, protocol));
-            let deletion = deletion_in(namespace, node);
+            let deletion = deletion_in(namespace);
             change_catalog_with(keyspace, writer, namespace, &changes, deletion, |txn| {
                 if let Some(journal) = journal.filter(|_| out.position() > start) {
                     journal.record(txn, Recorded::Output(out, start));
@@ -188,12 +188,8 @@ impl NodeCall<'_> {
 }
 
 /// A concurrent edit must not bring a deleted user back with its passwords.
-fn deletion_in(namespace: Namespace, node: &Node) -> Deletion {
-    if namespace == Namespace::Users && node.replica.feature_level.allows(FeatureLevel::CURRENT) {
-        Deletion::Final
-    } else {
-        Deletion::LastWriterWins
-    }
+fn deletion_in(namespace: Namespace) -> Deletion {
+    if namespace == Namespace::Users { Deletion::Final } else { Deletion::LastWriterWins }
 }
 
 fn check_size(changes: &[Change]) -> Result<(), CommandError> {

@@ -262,7 +262,8 @@ impl Worker {
                     let request = Request::blocked(entry, args, wait, txn);
                     let starts = relative_starts(&entry.spec, args);
                     let is_pinned = !starts.is_empty();
-                    if is_pinned && scope.session.dialer_pins() {
+                    // A forwarding node learns what `$` means, and then sends the read again.
+                    if is_pinned && scope.session.is_peer() {
                         let positions = request.joined(&starts);
                         return Ok(Progress::Pending(Interruption::Pinned(positions)));
                     }

@@ -34,7 +34,6 @@ const TRAITS: &[(Traits, &str)] = &[
         "acl|cat acl|deluser acl|dryrun acl|genpass acl|getuser acl|help acl|list acl|load \
          acl|log acl|revoke-tokens acl|save acl|setuser acl|users acl|whoami",
     ),
-    (Traits::CURSOR, "scan hscan sscan zscan"),
     (Traits::MAY_CLAIM_TOKEN, "mc.get"),
     (Traits::RENEWS, "expire pexpire expireat pexpireat persist getex"),
     (Traits::KEY_PATTERNS, "sort sort_ro"),

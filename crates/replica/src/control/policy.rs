@@ -8,7 +8,6 @@
 
 use std::io;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::catalog::{Change, Namespace};
 
 use crate::merging::ordered_writes;
@@ -40,10 +39,6 @@ pub fn check_change(replica: &Replica, pairs: &[(&[u8], &[u8])]) -> Result<(), S
         let text = new(name).map(|it| it.1.to_vec()).or_else(current).unwrap_or_default();
         String::from_utf8_lossy(&text).to_ascii_lowercase()
     };
-    if new(ordered_writes::NAME).is_some() && value(ordered_writes::NAME) == ordered_writes::AUTO {
-        let checked = replica.feature_level.check(FeatureLevel::CURRENT, "ordered-writes auto");
-        checked.map_err(|error| error.trim_start_matches("ERR ").to_owned())?;
-    }
     if replica.has_homes() && ["r", "w"].iter().any(|it| new(it).is_some() && value(it) != "1") {
         return Err(
             "homed keys need r 1 and w 1; set a connection's quorums with CONSISTENCY, or \

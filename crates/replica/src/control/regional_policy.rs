@@ -5,7 +5,7 @@
 //! publishes too, which ends that. Only `acks` waits longer, for the nodes that it needs.
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{FeatureLevel, RegionId};
+use trefoil_clock::RegionId;
 use trefoil_cluster::control::{ControlView, Request};
 use trefoil_cluster::state::{
     DEFAULT_KEYSPACE, FAILOVER_TIMEOUT_MS, Failover, KeyspacePolicy, PolicyOrigin,
@@ -94,7 +94,6 @@ impl Regional {
         // A region has the catalog once it is active.
         if replica.topology().mode != Mode::MultiLeader
             || !replica.replication.is_leading()
-            || !replica.feature_level.allows(FeatureLevel::CURRENT)
             || map.participation() != Participation::Active
             || replica.merging.is_joining(replica)
         {

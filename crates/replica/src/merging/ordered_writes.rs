@@ -6,8 +6,7 @@ use trefoil_replication::leaderless::majority;
 /// The name of the policy.
 pub const NAME: &str = "ordered-writes";
 
-/// The default. Release 0.5.0 cannot read it, so a manifest omits it, and only feature level 6
-/// allows it in the catalog.
+/// The default. A manifest omits it.
 pub(crate) const AUTO: &str = "auto";
 
 /// The parameters that [`check`] reads.

@@ -362,12 +362,9 @@ impl Replica {
 
     /// Puts stored levels into effect, starting with the format of the files that they allow.
     fn adopt_levels(&self, levels: Levels) {
-        self.log.set_format_version(match levels.required {
-            // Only merged records need more than version 2.
-            _ if !self.keyspace.is_merged() => FormatVersion::V2,
-            FeatureLevel::CURRENT => FormatVersion::V6,
-            _ => FormatVersion::V5,
-        });
+        // Only merged records need more than version 2.
+        let version = if self.keyspace.is_merged() { FormatVersion::V6 } else { FormatVersion::V2 };
+        self.log.set_format_version(version);
         self.keyspace.set_feature_level(levels.agreed);
         self.feature_level.set(levels);
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Dot, FeatureLevel, NodeId, RegionId};
+use trefoil_clock::{Dot, NodeId, RegionId};
 use trefoil_config::region_map::Address;
 use trefoil_config::settings::Fsync;
 use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome, LOCAL, Prefix, Rule};
@@ -73,8 +73,7 @@ impl Replica {
     #[inline]
     #[must_use]
     pub fn homes_version(&self) -> u64 {
-        let has_default = self.topology().mode == Mode::MultiLeader
-            && self.feature_level.allows(FeatureLevel::CURRENT);
+        let has_default = self.topology().mode == Mode::MultiLeader;
         if has_default != self.homes.has_default() {
             self.on_default_home(has_default);
         }

@@ -38,10 +38,6 @@ pub struct LogFilter {
     /// The part of `stored` that consists of hints.
     hinted: Shards,
     sends_hints: bool,
-    /// The previous release needs a note for each shard of a record.
-    pub sends_parts: bool,
-    /// A note has had several shards. A relayed one keeps them even while `sends_parts` is set.
-    has_sent_whole: bool,
     /// The records that the receiver had or has been sent. It only grows.
     receiver_clock: VersionVector,
     /// The newest timestamp that the receiver has got otherwise than as a record on this link.
@@ -73,8 +69,6 @@ impl LogFilter {
             stored: Shards::NONE,
             hinted: Shards::NONE,
             sends_hints: true,
-            sends_parts: false,
-            has_sent_whole: false,
             received_to: newest(&receiver_clock),
             receiver_clock,
             local_origin: None,
@@ -131,12 +125,6 @@ impl LogFilter {
         let may_abandon =
             self.shards.is_some() && !self.has_started() && self.needs_state.is_empty();
         may_abandon && std::mem::take(&mut self.sends_hints)
-    }
-
-    /// Whether the output has had a note that the previous release cannot read.
-    #[must_use]
-    pub fn has_sent_whole(&self) -> bool {
-        self.has_sent_whole
     }
 
     /// Whether a starting point has been found.
@@ -230,7 +218,7 @@ impl LogFilter {
         effects: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<bool, DecodeError> {
-        if shards.len() < 2 || self.sends_parts || is_planted(Defect::RecordSentInParts) {
+        if shards.len() < 2 || is_planted(Defect::RecordSentInParts) {
             return Ok(false);
         }
         let dots = shards.iter().map(|shard| dot.in_shard(shard));
@@ -381,7 +369,6 @@ impl LogFilter {
         debug_assert!(!self.receiver_clock.covers(dot), "an origin's records go once, in order");
         self.flush_dots(out);
         dot.and_in(others).for_each(|dot| self.receiver_clock.advance(dot));
-        self.has_sent_whole |= !others.is_empty();
         Note::Merged { dot, others, clock, effects }.encode(out);
     }
 

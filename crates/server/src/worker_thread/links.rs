@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket};
 use trefoil_node::node::Node;
 use trefoil_transport::{Connector, LinkKind, PeerStream, forward};
@@ -45,9 +45,9 @@ pub(crate) fn accept_links(
 }
 
 fn into_socket(stream: PeerStream) -> io::Result<PeerSocket> {
-    let PeerStream { mut transport, unread, peer, .. } = stream;
+    let PeerStream { mut transport, unread, .. } = stream;
     // Ends a link without heartbeats whose other host has vanished.
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
     SockRef::from(&*transport.stream_mut()).set_tcp_keepalive(&keepalive)?;
-    Ok(PeerSocket { socket: Box::new(transport), unread, level: FeatureLevel(peer.version) })
+    Ok(PeerSocket { socket: Box::new(transport), unread })
 }

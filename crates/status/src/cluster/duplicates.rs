@@ -22,8 +22,6 @@ const ARE_LOCAL: &str = "these keys are local, so every region runs their comman
 const HAS_HOME: &str = "these keys have a home now; if the counts still rise, check that all \
                         regions are within guarantee P24";
 const ARE_HIDDEN: &str = "for the remedy, run trefoil status as a user who may read all keys";
-const UPGRADE: &str = "finish the upgrade, which gives the cluster a default home, or give these \
-                       keys a home with trefoil home set";
 
 /// The keys that any node reports, the most recent first. Several nodes find the same duplicate,
 /// so each key has the highest count.
@@ -70,7 +68,6 @@ pub(super) fn about_duplicates(status: &Status, answers: &[&Answer], found: &mut
         let (replicas, advice) = match remedies.as_deref() {
             None => ("nodes", USE_QUORUMS),
             Some(_) if is_hidden => ("regions", ARE_HIDDEN),
-            Some([]) if status.default_home.is_none() => ("regions", UPGRADE),
             Some([]) => ("regions", HAS_HOME),
             Some(_) => ("regions", ARE_LOCAL),
         };

@@ -27,7 +27,7 @@ pub(super) fn about_parameters(status: &Status, answers: &[&Answer], found: &mut
         }
     }
     for ((name, region), mut rows) in compared {
-        // A node of the previous release hides no value, so its values cannot be compared.
+        // A hidden value cannot be compared with one that another node shows.
         let is_hidden = |(_, row): &(&str, &ParameterValue)| row.value.starts_with(HIDDEN_VALUE);
         if rows.iter().any(is_hidden) {
             rows.retain(is_hidden);

@@ -16,7 +16,6 @@ mod view;
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{FeatureLevel, Lsn, SortedSet};
 use trefoil_replica::feed::change_slots::SlotPositions;
-use trefoil_replica::single_leader::replication::Role;
 use trefoil_replication::single_leader::Acks;
 use trefoil_wire::resp::client::Value;
 
@@ -254,13 +253,7 @@ pub struct Promise {
 impl Promise {
     /// Why writes are refused, if they are.
     pub(crate) fn refusal(&self) -> Option<&str> {
-        let refusing = [Role::Loading, Role::Recovering, Role::Deposed].map(Role::name);
-        match &self.refusal {
-            Some(reason) => Some(reason),
-            // The previous release sends the reason only as a part of `writes`.
-            None if !self.cause.is_empty() || refusing.contains(&&*self.role) => Some(&self.writes),
-            None => None,
-        }
+        self.refusal.as_deref()
     }
 }
 
@@ -295,7 +288,7 @@ pub(crate) struct Problem {
     pub(crate) severity: String,
     pub(crate) text: String,
     pub(crate) advice: String,
-    // One field for each `health::Detail`. The previous release sends none of them.
+    // One field for each `health::Detail`.
     pub(crate) link_error: Option<String>,
     pub(crate) disk_usage: Option<String>,
     pub(crate) advised_timeout_ms: Option<u64>,
@@ -375,16 +368,13 @@ impl Conflict {
         self.state = self.state.iter().chain(&other.state).min().cloned();
     }
 
-    /// Whether two nodes describe the same conflict. Release 0.5.0 reports only these fields.
+    /// Whether two nodes describe the same conflict. They may disagree on its state.
     pub(crate) fn is_same(&self, other: &Conflict) -> bool {
         let times = |it: &Conflict| (it.kept_at_ms, it.lost_at_ms, it.db);
         let texts = |it: &'_ Conflict| {
             [&it.kept_region, &it.lost_region, &it.key, &it.field, &it.kind].map(String::clone)
         };
-        let refs = self.key_ref.as_ref().zip(other.key_ref.as_ref());
-        times(self) == times(other)
-            && texts(self) == texts(other)
-            && refs.is_none_or(|(a, b)| a == b)
+        times(self) == times(other) && texts(self) == texts(other) && self.key_ref == other.key_ref
     }
 }
 

@@ -386,8 +386,8 @@ impl<'t> TableView<'t> {
             self.for_each(visit);
             return 0;
         };
-        // No position is known for a larger cursor, such as one of release 0.5.0. Starting again in
-        // steps might never end, if they alternate with that release's.
+        // No position is known for a larger cursor, such as one of release 0.5.0, so this step
+        // returns all fields.
         let (from, count) = if cursor < GROUP_END { (cursor, count) } else { (0, u64::MAX) };
         let (mut place, mut end, mut scanned) = (from << HALF_BITS, GROUP_END, 0);
         while place < end << HALF_BITS {

@@ -23,8 +23,7 @@ pub(super) enum Kind {
     Close = 5,
     /// A few bytes beside the data. It needs no credit, and replaces the stream's previous mark.
     Mark = 6,
-    /// Has stream id 0 and no payload, and needs protocol version 6. Both ends send them if the
-    /// dialer's first frame is one.
+    /// Has stream id 0 and no payload. Both ends send them if the dialer's first frame is one.
     Heartbeat = 7,
 }
 

@@ -100,7 +100,6 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
             put_subscribe(out, subscribe);
             return subscribe.clock;
         }
-        Message::Compare { stripes } => return stripes,
         Message::Inspect { payload } | Message::WantKeys { payload } => return payload,
         Message::Compressed { len, block } => {
             out.extend_from_slice(&len.to_le_bytes());
@@ -247,7 +246,6 @@ pub(super) fn read_body(kind: Kind, body: &[u8]) -> Option<Message<'_>> {
         Kind::Resync => Message::Resync,
         Kind::Publish => Message::Publish(read_publish(&mut input)?),
         Kind::Subscribe => Message::Subscribe(read_subscribe(&mut input)?),
-        Kind::Compare => Message::Compare { stripes: input.rest() },
         Kind::WantKeys => Message::WantKeys { payload: input.rest() },
         Kind::Inspect => Message::Inspect { payload: input.rest() },
         Kind::Compressed => Message::Compressed { len: input.u32()?, block: input.rest() },

@@ -48,8 +48,6 @@ pub enum Kind {
     Subscribe = 16,
     /// [`Message::RecordBatch`].
     RecordBatch = 17,
-    /// [`Message::Compare`].
-    Compare = 18,
     /// [`Message::Relay`].
     Relay = 19,
     /// [`Message::Mark`].
@@ -69,8 +67,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All kinds in the order of their bytes, which start at 1.
-    pub const ALL: [Kind; 26] = [
+    /// All kinds in the order of their bytes, which start at 1. Byte 18 is unused.
+    pub const ALL: [Kind; 25] = [
         Kind::Follow,
         Kind::Welcome,
         Kind::Refuse,
@@ -88,7 +86,6 @@ impl Kind {
         Kind::Publish,
         Kind::Subscribe,
         Kind::RecordBatch,
-        Kind::Compare,
         Kind::Relay,
         Kind::Mark,
         Kind::MarkReply,
@@ -100,7 +97,7 @@ impl Kind {
     ];
 
     pub(super) fn from_byte(byte: u8) -> Option<Kind> {
-        usize::from(byte).checked_sub(1).and_then(|at| Kind::ALL.get(at)).copied()
+        Kind::ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
 
     /// The largest `len` that is accepted for this kind. A record is never split and can be as long
@@ -139,7 +136,6 @@ impl Message<'_> {
             Message::Publish(_) => Kind::Publish,
             Message::Subscribe(_) => Kind::Subscribe,
             Message::RecordBatch(_) => Kind::RecordBatch,
-            Message::Compare { .. } => Kind::Compare,
             Message::Relay { .. } => Kind::Relay,
             Message::Mark(_) => Kind::Mark,
             Message::MarkReply(_) => Kind::MarkReply,
@@ -161,7 +157,6 @@ mod tests {
         for kind in Kind::ALL {
             assert_eq!(Kind::from_byte(kind as u8), Some(kind));
         }
-        assert_eq!(Kind::from_byte(0), None);
-        assert_eq!(Kind::from_byte(Kind::ALL.len() as u8 + 1), None);
+        assert_eq!([0, 18, 27].map(Kind::from_byte), [None; 3]);
     }
 }

@@ -89,12 +89,6 @@ pub enum Message<'a> {
     /// Sending replica to receiving replica: records in log order, and the quorum protocol's
     /// fields.
     RecordBatch(RecordBatch<'a>),
-    /// Receiving replica to sending replica: sent only by release 0.5.0, for its REPLICATION
-    /// VERIFY. It is ignored, and has no answer.
-    Compare {
-        /// Three bytes for each stripe: the table, and the stripe's number in little-endian.
-        stripes: &'a [u8],
-    },
     /// Receiving replica to sending replica: narrows [`Subscribe::relays`], because the receiver
     /// has direct links to the other regions again.
     Relay {
@@ -111,14 +105,13 @@ pub enum Message<'a> {
     /// Receiving replica to sending replica: a query about its data. The other way: the answer.
     /// A link has one open query at a time.
     Inspect {
-        /// The encoded query or answer. From level 6, an empty payload asks the sending replica to
-        /// ignore `scrub-bandwidth` for the open query, and has no answer of its own.
+        /// The encoded query or answer. An empty payload asks the sending replica to ignore
+        /// `scrub-bandwidth` for the open query, and has no answer of its own.
         payload: &'a [u8],
     },
     /// Receiving replica to sending replica: requests the state of some keys, which then comes
     /// among the records. The answer is effect 53 in a [`RecordBatch`], once the sender has the
-    /// request's clock. From level 6, large values precede it in pieces (effect 55), with no record
-    /// in between.
+    /// request's clock. Large values precede it in pieces (effect 55), with no record in between.
     WantKeys {
         /// The store's encoding of a `KeyRequest`.
         payload: &'a [u8],
@@ -381,10 +374,10 @@ pub struct RecordBatch<'a> {
     /// A digest of the shard primaries' claims that the sender knows; 0 if there are none.
     pub claims: u64,
     /// The shards in which the sender has tainted keys, and so confirms no record for others
-    /// (ADR 76). Level 5 lacks this field, so the sender inverts `claims` instead.
+    /// (ADR 76).
     pub tainted: u64,
-    /// The feature level that this message may need; 0 below level 6. The receiver requires that
-    /// level of its peers before it logs the effects.
+    /// The feature level that this message may need, or 0 from a new node of release 0.6.0. The
+    /// receiver requires that level of its peers before it logs the effects.
     pub level: u8,
     /// The length of the effects before compression; 0 if they are not compressed.
     pub uncompressed_len: u64,

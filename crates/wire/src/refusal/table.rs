@@ -43,9 +43,6 @@ refusals! {
             yet",
         StaleData = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to \
             'no'.",
-        // Only while a node may run the previous release.
-        ScanBehind = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue \
-            on another node; nothing was done",
         CannotForward = "MASTERDOWN cannot forward to the {}: {}",
         ReadReplyLost = "MASTERDOWN the reply to the forwarded command was lost; nothing was \
             changed",
@@ -172,9 +169,6 @@ refusals! {
             members are about to raise it. Retry in a few seconds",
         LevelHeldBack = "ERR '{}' needs feature level {}, but the cluster is at level {}: {}. \
             Upgrade, start or remove these nodes",
-        // Only release 0.5.0 sends it.
-        OptionNeedsLevel = "ERR '{}' needs feature level {}; `trefoil status` names the nodes to \
-            upgrade",
     }
 
     // Every client gets these too. They come from a script or an operator's command.

@@ -288,7 +288,7 @@ fn the_proof_covers_the_link_kind() {
     };
     for (received, byte) in [(LinkKind::Control, 1), (LinkKind::Forward, 3)] {
         let (mut dialer, said) = (dial(LinkKind::Control).0, dial(received).1);
-        assert_eq!((&said[15..19], &said[86..]), (&[5, 0, 6, 0][..], &[byte, 0][..]));
+        assert_eq!((&said[15..19], &said[86..]), (&[6, 0, 7, 0][..], &[byte, 0][..]));
         assert_eq!(Handshaker::requested_kind(&said), Ok(Some(received)));
         assert!((0..said.len()).all(|end| Handshaker::requested_kind(&said[..end]) == Ok(None)));
         let (mut reply, mut proof) = (Vec::new(), Vec::new());
@@ -334,19 +334,19 @@ fn a_later_release_falls_back_to_this_version() {
 fn a_listener_that_requires_a_level_refuses_older_releases_by_name() {
     let meet = |versions| {
         let mut listener = Handshaker::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, None);
-        listener.offer(VersionRange { min: 6, max: 6 });
+        listener.offer(VersionRange { min: 7, max: 7 });
         Exchange::new(Hello { versions, ..hello(1) }, None, listener).run(usize::MAX).outcomes()
     };
-    let (_, refused) = meet(VersionRange { min: 2, max: 5 });
+    let (_, refused) = meet(VersionRange { min: 5, max: 6 });
     assert_eq!(
         refused.expect_err("too old").to_string(),
-        "no common protocol version: this node speaks 6, the other one 2 to 5 (release 0.5.0); the \
-         cluster is at feature level 6, so upgrade the older node to release 0.6.0 or later"
+        "no common protocol version: this node speaks 7, the other one 5 to 6 (release 0.6.0); the \
+         cluster is at feature level 7, so upgrade the older node to release 0.7.0 or later"
     );
     let (_, refused) = meet(VersionRange { min: 90, max: 91 });
     assert!(refused.expect_err("too new").to_string().ends_with("level 90, so upgrade this node"));
     let (listener, _) = meet(PEER_VERSIONS);
-    assert_eq!(listener.map(|peer| peer.versions.min), Ok(6));
+    assert_eq!(listener.map(|peer| peer.versions.min), Ok(7));
 }
 
 proptest! {

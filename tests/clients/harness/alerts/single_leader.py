@@ -5,7 +5,7 @@ import shutil
 from clusters import fill, pairs, until
 from conftest import free_port
 
-from harness.clusters.levels import reach_new_level, stop_at_old_level
+from harness.clusters.levels import OLD, reach_new_level, stop_at_old_level
 from harness.processes.certificates import DAY, mount
 from harness.processes.data_files import edit_snapshot, replace_directory
 from harness.processes.faults import disk_fault
@@ -265,7 +265,7 @@ def hanging_control_log(site: Site) -> Steps:
         leader.writes()
 
 
-@three.state(Alert("versions", "the upgrade is unfinished", "feature_level:5"))
+@three.state(Alert("versions", "the upgrade is unfinished", f"feature_level:{OLD}"))
 def unfinished_upgrade(site: Site) -> Steps:
     first, second, absent = site.nodes
     stop_at_old_level(site.nodes)

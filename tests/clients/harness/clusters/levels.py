@@ -4,7 +4,7 @@ from clusters import until
 
 from harness.clients.peer_probe import crc32c
 
-OLD, NEW = 5, 6
+OLD, NEW = 6, 7
 
 
 def level(one):

@@ -1,7 +1,6 @@
 //! INSPECT ACTIVITY: the busiest keys and clients among the commands that this node runs, for
 //! `trefoil top`.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_u64};
 use trefoil_node::activity::{ClientFilter, RECORDINGS_MAX, Recording, Selection};
 use trefoil_node::auth::{check_call, require_call};
@@ -19,7 +18,6 @@ pub(super) const ACTIVITY: Command<NodeHandler> = Command::new(
     Spec {
         name: "activity",
         arity: 4,
-        level: FeatureLevel::CURRENT,
         summary: "Counts this node's commands by key and by client, for `trefoil top`.",
         args: &[Arg::required("milliseconds", ArgKind::Integer), PREFIX],
         ..SUBCOMMAND

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
 use trefoil_node::auth::require_call;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -22,7 +21,6 @@ pub(super) const CONFLICTS: Command<NodeHandler> = Command::new(
         summary: "Returns a page of this node's conflict log, for the web console.",
         complexity: "O(N) where N is the number of entries in the log",
         args: &[Arg::required("cursor", ArgKind::String)],
-        level: FeatureLevel::CURRENT,
         ..SUBCOMMAND
     },
     conflicts,

@@ -1,6 +1,5 @@
 //! INSPECT CONSOLE: the address of this node's web console, with its access token.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -13,7 +12,6 @@ pub(super) const CONSOLE: Command<NodeHandler> = Command::new(
         flags: SUBCOMMAND.flags.with(Flags::LOADING),
         summary: "Returns the address of this node's web console, with its access token.",
         args: &[Arg { optional: true, ..Arg::required("host", ArgKind::String) }],
-        level: FeatureLevel::CURRENT,
         // The console's own sessions have no use for it.
         traits: Spec::BASE.traits,
         acl_exemption: Spec::BASE.acl_exemption,

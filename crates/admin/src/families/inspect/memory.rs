@@ -2,7 +2,7 @@
 //!
 //! It takes one short step in each turn, so other clients keep running.
 
-use trefoil_clock::{FeatureLevel, SHARDS, Shards};
+use trefoil_clock::{SHARDS, Shards};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_u64};
 use trefoil_node::auth::{require_call, require_on_keys};
 use trefoil_node::mail::Mail;
@@ -17,7 +17,6 @@ pub(super) const MEMORY: Command<NodeHandler> = Command::new(
     Spec {
         name: "memory",
         arity: -4,
-        level: FeatureLevel::CURRENT,
         summary: "Returns this node's largest keys and a sample of the others, for `trefoil top`.",
         complexity: "O(N) in the number of keys, in steps between other commands",
         args: &[

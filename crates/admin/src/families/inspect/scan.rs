@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_u64};
 use trefoil_node::auth::require_call;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -88,7 +87,6 @@ pub(super) const NAME: Command<NodeHandler> = Command::new(
         summary: "Returns the whole name of a key that a list has cut, for the web console.",
         complexity: "O(N) where N is the number of entries in the conflict log",
         args: &[DB, Arg::required("ref", ArgKind::String)],
-        level: FeatureLevel::CURRENT,
         ..SUBCOMMAND
     },
     name,

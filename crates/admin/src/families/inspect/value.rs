@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::types::spec_of;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
 use trefoil_node::auth::require_call;
@@ -32,7 +31,6 @@ pub(super) const VALUE: Command<NodeHandler> = Command::new(
         arity: 5,
         summary: "Returns a part of this node's copy of a value, for `trefoil key`.",
         args: &[DB, KEY_NAME, Arg::required("cursor", ArgKind::Integer)],
-        level: FeatureLevel::CURRENT,
         ..SUBCOMMAND
     },
     value,

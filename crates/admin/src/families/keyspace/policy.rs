@@ -104,9 +104,7 @@ pub(super) fn alter(
     }
     // On a lone node, the configuration decides the acknowledgement policy.
     let acks = if is_managed { policy.acks } else { node.replica.settings.policy() };
-    let policy = KeyspacePolicy { acks, ..policy };
-    let level = node.replica.feature_level.agreed();
-    let policy = policy.proposed_at(level, adapted(node, policy).acks);
+    let policy = KeyspacePolicy { acks, ..policy }.proposed();
     let request = || Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy };
     control_request::commit(call, request, |node| is_in_force(node, policy))
 }

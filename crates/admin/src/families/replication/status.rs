@@ -12,7 +12,6 @@ use trefoil_cluster::control::ControlView;
 use trefoil_cluster::feature_level::{Holdout, Member};
 use trefoil_commands::{Command, Spec};
 use trefoil_config::Uniformity;
-use trefoil_config::settings::OrderedWrites;
 use trefoil_log::list_diverged;
 use trefoil_node::node::{CrossSlotSample, Node};
 use trefoil_node::worker::{Flow, NodeHandler};
@@ -22,7 +21,6 @@ use trefoil_replica::health::capacity::Usage;
 use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::readiness::readiness;
 use trefoil_replica::health::{Detail, Problem};
-use trefoil_replica::merging::ordered_writes;
 use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::diverged;
 use trefoil_status::NodeStatus;
@@ -165,24 +163,13 @@ fn parameters(node: &Node, status: &NodeStatus) -> Vec<Fields> {
         Uniformity::Region => !status.topology.is_read_replica(),
     };
     let settings = &node.replica.settings;
-    // Release 0.5.0 calls the default `conditional`, which must not count as a difference.
-    let is_default = settings.replication.ordered_writes() == OrderedWrites::Auto;
-    let rows = trefoil_config::uniform()
-        .filter(|(_, uniformity)| applies(*uniformity))
-        .filter(|(parameter, _)| !(is_default && parameter.name == ordered_writes::NAME));
+    let rows = trefoil_config::uniform().filter(|(_, uniformity)| applies(*uniformity));
     rows.map(|(parameter, uniformity)| {
         let mut fields = Fields::default();
         fields.text("name", parameter.name);
         let value = match parameter.name {
             // Derived values differ with the data, and setting one of them would turn eviction on.
             "maxmemory" if settings.limits.is_derived() => "derived".into(),
-            // Until the level rises, `auto` is what release 0.5.0 calls `no`.
-            "publish-across-regions"
-                if settings.network.publishes_across_regions().is_none()
-                    && !node.replica.feature_level.allows(FeatureLevel::CURRENT) =>
-            {
-                "no".into()
-            }
             _ => parameter.text(settings),
         };
         fields.text("value", value);

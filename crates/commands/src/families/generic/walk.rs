@@ -5,7 +5,7 @@ use crate::error::CommandError;
 use crate::families::{READS, READS_FAST};
 use crate::glob::glob_match;
 use crate::numbers::parse_u64;
-use crate::properties::{RouteClass, Traits};
+use crate::properties::RouteClass;
 use crate::scan::wants_names_only;
 use crate::spec::{Arg, ArgKind, Command, Flags, Group, Spec};
 use trefoil_store::Kind;
@@ -28,7 +28,6 @@ pub(super) const SCAN: Command<DataHandler> = Command::new(
             Arg::optional("type", "TYPE", ArgKind::String),
         ],
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-        traits: Traits::CURSOR,
         route: RouteClass::Scan,
         ..Spec::BASE
     },

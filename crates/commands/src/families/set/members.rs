@@ -6,7 +6,7 @@ use super::{INSPECT, IntsetOrder, KEY, MEMBER, MEMBERS, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, READS_FAST, STORES_FAST, WRITES_FAST};
-use crate::properties::{Conditional, Traits};
+use crate::properties::Conditional;
 use crate::scan::{SCAN_ARGS, Step, reply_step};
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
@@ -188,7 +188,6 @@ pub(super) const SSCAN: Command<DataHandler> = Command::new(
         complexity: "O(1) for a step, O(N) for all members",
         args: SCAN_ARGS,
         tips: &["nondeterministic_output"],
-        traits: Traits::CURSOR,
         ..READ
     },
     sscan,

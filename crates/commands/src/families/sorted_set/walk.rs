@@ -7,7 +7,6 @@ use super::{KEY, READ};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS;
-use crate::properties::Traits;
 use crate::sampling::{SampleSize, Sampler};
 use crate::scan::{Step, reply_step, scan_args_with};
 use crate::spec::{Arg, ArgKind, Command, Spec};
@@ -22,7 +21,6 @@ pub(super) const ZSCAN: Command<DataHandler> = Command::new(
         complexity: "O(1) for a step, O(N) for all members",
         args: &scan_args_with("noscores", "NOSCORES"),
         tips: &["nondeterministic_output"],
-        traits: Traits::CURSOR,
         ..READ
     },
     zscan,

@@ -16,7 +16,6 @@ use super::{Lane, Target};
 use crate::event_loop::links::StreamRequest;
 use crate::event_loop::stream_header::Purpose;
 use crate::node::Node;
-use crate::table::Names;
 
 /// A client's streams are closed after this long without a command.
 const IDLE_MS_MAX: u64 = 60_000;
@@ -185,7 +184,7 @@ impl EventLoop {
                 continue;
             }
             upstream.touched = false;
-            let (names, login) = (Names::Original, &connection.session.login);
+            let login = &connection.session.login;
             let client = upstream.client.as_deref();
             let shard = upstream.split.as_ref().and_then(|split| split.gather.awaited_shard());
             let mut send = |lane: &mut Lane| {
@@ -204,7 +203,7 @@ impl EventLoop {
                     _ if lane.hops > 0 => (lane.to, Purpose::RelayedCommands(lane.hops)),
                     _ => (lane.to, Purpose::RecordedCommands),
                 };
-                let request = StreamRequest { to, purpose, names, login, client, token: key };
+                let request = StreamRequest { to, purpose, login, client, token: key };
                 lane.stream.get_or_insert_with(|| self.links.open(node, &request, environment));
                 lane.write(end);
             };

@@ -27,8 +27,7 @@ impl Upstream {
                 self.put_words(lane, ReplyKind::Own, &words);
             }
         }
-        // After the tokens, which would cancel the probe. A follower of the previous release
-        // answers NOTDONE, as for any command that it does not serve, so the leader gets the read.
+        // After the tokens, which would cancel the probe.
         let pushes = node.early_pushes.count();
         if std::mem::replace(&mut self.lanes[lane].pushes, pushes) != pushes {
             self.put_words(lane, ReplyKind::Own, &[b"CONSISTENCY", b"SESSION"]);

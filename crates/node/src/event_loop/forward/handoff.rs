@@ -9,8 +9,8 @@
 //! again.
 //!
 //! On the stream, a batch starts with `SESSION RESUME` and the token of this region's leader, for
-//! which the home waits up to `leader-wait`. It ends with `SESSION TOKEN`. A lane has handoffs once
-//! the cluster has a default home, which needs feature level 6.
+//! which the home waits up to `leader-wait`. It ends with `SESSION TOKEN`. A lane has handoffs if
+//! the cluster has a default home.
 //!
 //! A majority home can add its claim to its token, as `@timestamp@origin` in decimal. This region's
 //! leader then confirms the replies, which spares the home a round trip of its own (ADR 88). If the

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, NodeId, Position, ShardId};
+use trefoil_clock::{NodeId, Position, ShardId};
 use trefoil_replica::feed::notify::Relation;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::mux::Event;
@@ -29,12 +29,12 @@ const INVALID: &str = "ERR invalid stream header";
 impl EventLoop {
     /// Reads the links, and treats their streams' events like those of sockets.
     pub(in crate::event_loop) fn read_links(&mut self) {
-        for Activity { mux, level, origin, events } in self.links.read() {
+        for Activity { mux, origin, events } in self.links.read() {
             for event in events {
                 match (origin, event) {
                     (None, event) => self.on_lane_event(&event),
                     (Some(origin), Event::Opened(id, header)) => {
-                        self.accept_stream(mux.stream(id), origin, level, &header);
+                        self.accept_stream(mux.stream(id), origin, &header);
                     }
                     (Some(_), Event::Marked(_)) => {}
                     (Some(_), Event::Readable(key)) => self.on_readable(key),
@@ -49,13 +49,7 @@ impl EventLoop {
         }
     }
 
-    fn accept_stream(
-        &mut self,
-        mut stream: Stream,
-        origin: Origin,
-        level: FeatureLevel,
-        header: &[u8],
-    ) {
+    fn accept_stream(&mut self, mut stream: Stream, origin: Origin, header: &[u8]) {
         if !stream.is_quiet() {
             return;
         }
@@ -84,8 +78,6 @@ impl EventLoop {
                 return stream.refuse(&reason);
             }
         }
-        session.freshness.get_or_insert_default().dialer_pins =
-            session.is_peer() && level >= FeatureLevel::CURRENT;
         // Before the credit, so that the mark covers the first command.
         send_mark(&mut session, &mut stream, &self.worker.node);
         stream.accept(key);
@@ -101,7 +93,7 @@ impl EventLoop {
         header: &StreamHeader,
     ) -> Result<Purpose, String> {
         let node = &self.worker.node;
-        session.names = header.names;
+        session.names = header.purpose.names();
         let (user, credential) = (&header.user, &header.credential);
         match auth::authenticate_stream(&self.worker, session, user, credential, origin.trust) {
             Err(_) if needs_no_login(header.purpose) => {

@@ -10,8 +10,7 @@ use super::inbound::next_mark;
 use crate::journal::Mark;
 use crate::node::Node;
 
-/// Follows a recorded stream's mark, or is the whole mark on any other stream. A node of release
-/// 0.5.0 ignores it.
+/// Follows a recorded stream's mark, or is the whole mark on any other stream.
 const PAUSED: &[u8] = &[1];
 
 /// Whether a mark says that the stream's next command is paused.

@@ -3,9 +3,8 @@
 //! Instead of blocking, the target replies with the positions that those mean. The client's node
 //! sends the read again with them, so it knows them even if the target then fails.
 //!
-//! This applies to XREAD and DOC.READ from protocol version 6. The reply is a simple string with
-//! spaces between the positions. A node that relays the read passes it on, unless its own dialer
-//! has version 5.
+//! This applies to XREAD and DOC.READ. The reply is a simple string with spaces between the
+//! positions. A node that relays the read passes it on.
 
 use super::super::connection::Connection;
 use super::cancel::Cancel;
@@ -16,7 +15,7 @@ use crate::session::{ForwardedRequest, Session};
 
 /// Whether a status reply to this command is for this node. A relay passes it on.
 pub(super) fn is_expected(forwarded: &ForwardedRequest, session: &Session) -> bool {
-    forwarded.blocking.as_ref().is_some_and(|it| it.unpinned.is_some()) && !session.dialer_pins()
+    forwarded.blocking.as_ref().is_some_and(|it| it.unpinned.is_some()) && !session.is_peer()
 }
 
 impl Upstream {

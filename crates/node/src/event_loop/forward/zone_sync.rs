@@ -7,9 +7,8 @@
 //! All reachable replicas are asked, and a round ends once [enough](ZoneGroup) have answered. Both
 //! steps can be repeated, so a failure just asks again.
 //!
-//! The steps are `SESSION SYNC SEND` and `SESSION SYNC RECEIVE`, on plain command streams, and need
-//! feature level 6. The batch itself starts with `CONSISTENCY QUORUM` and ends with
-//! `SESSION TOKEN`.
+//! The steps are `SESSION SYNC SEND` and `SESSION SYNC RECEIVE`, on plain command streams. The
+//! batch itself starts with `CONSISTENCY QUORUM` and ends with `SESSION TOKEN`.
 
 use trefoil_clock::NodeId;
 use trefoil_clock::defect::{Defect, is_planted};

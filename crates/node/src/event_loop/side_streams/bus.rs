@@ -1,7 +1,6 @@
 //! Sends editors' presence to the other nodes: from a follower to its leader, and from a leaderless
 //! node or the leader of a region or shard to its peers. A leader's own followers get it over the
-//! replication link. Other messages go on message streams, unless a new node of release 0.5.0 has
-//! relayed them this way.
+//! replication link. Other messages go on message streams.
 //!
 //! There is one stream per node, so a node's messages stay in order. Delivery is at most once:
 //! messages for an unreachable or slow node are dropped.

@@ -29,7 +29,6 @@ use super::stream::Stream;
 use super::{EventLoop, Purpose};
 use crate::auth;
 use crate::session::{Login, Restrictions, Session};
-use crate::table::Names;
 use keeper::Keeper;
 use side_stream::SideStream;
 
@@ -102,8 +101,8 @@ impl EventLoop {
         side.is_waiting |= worker == 0 && side.feeds.step(node, now_ms);
         side.is_waiting |= side.outlets.step(node, now_ms, &|| self.environment.wall_ms());
         let mut open = |to, purpose| {
-            let (names, login, token) = (Names::Verbatim, &Login::default(), NO_CONNECTION);
-            let request = StreamRequest { to, purpose, names, login, client: None, token };
+            let (login, token) = (&Login::default(), NO_CONNECTION);
+            let request = StreamRequest { to, purpose, login, client: None, token };
             self.links.open(node, &request, &mut *self.environment)
         };
         side.bus.send(now_ms, &mut open);

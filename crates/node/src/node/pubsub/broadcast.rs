@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 use trefoil_replica::feed::outbox::{Kind, Posted};
 use trefoil_replica::merging::state::Endpoint;
 use trefoil_replica::topology::Mode;
@@ -106,11 +106,8 @@ impl Node {
 
     /// Whether this node is in a region whose messages go to the other regions.
     pub(crate) fn publishes_across_regions(&self) -> bool {
-        // By default, a region of the previous release sends no message back. A program that counts
-        // subscribers and waits for their answers would hang.
-        let is_default = || self.replica.feature_level.allows(FeatureLevel::CURRENT);
         self.topology().mode == Mode::MultiLeader
-            && self.replica.settings.network.publishes_across_regions().unwrap_or_else(is_default)
+            && self.replica.settings.network.publishes_across_regions()
     }
 
     /// The number of regions or leaderless nodes that store each key. `None` with a single leader.

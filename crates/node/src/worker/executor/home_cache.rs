@@ -75,10 +75,9 @@ impl Executor {
         self.replica.homes_version() != self.homes.version
     }
 
-    /// Reloads the table if it has changed. Call it after entering the gate, and after reading a
-    /// new feature level, which brings a default home.
+    /// Reloads the table if it has changed. Call it after entering the gate.
     #[inline]
-    pub(crate) fn refresh_homes(&mut self) {
+    pub(super) fn refresh_homes(&mut self) {
         if self.are_homes_stale() {
             self.load_homes();
         }

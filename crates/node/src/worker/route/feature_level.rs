@@ -28,7 +28,6 @@ impl Router<'_> {
         // The level is read last, because its rise is what ends the wait.
         let outlook = self.replica.feature_level.outlook(self.replica.control_plane.lease.now_ms());
         self.executor.refresh_feature_level();
-        self.executor.refresh_homes();
         let waits = match outlook {
             _ if !self.executor.lacks_level(level) => false,
             Outlook::Rising => true,

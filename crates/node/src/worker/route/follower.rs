@@ -4,13 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::types::may_block;
 use trefoil_commands::{RouteClass, Traits};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::control::policy;
 use trefoil_store::slot::slot_of;
-use trefoil_store::walk::is_own_cursor;
 use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
 
@@ -56,12 +54,7 @@ impl Router<'_> {
                 self.route_to_leader(kind)
             }
             Kind::Read | Kind::Scan if !watches && !self.reads_from_replicas(session) => {
-                match self.route_follower_read(session, kind) {
-                    Route::Forward(_) if kind == Kind::Scan && self.is_bound_here(args) => {
-                        Route::refuse(Refusal::ScanBehind)
-                    }
-                    route => route,
-                }
+                self.route_follower_read(session, kind)
             }
             Kind::Unwatch if !watches => LOCAL,
             Kind::Watch if !forwards && !watches => LOCAL,
@@ -110,14 +103,6 @@ impl Router<'_> {
             ReadRoute::Lost => Route::refuse(Refusal::HistoryLost),
             ReadRoute::Forward => self.route_to_leader(kind),
         }
-    }
-
-    /// Whether a SCAN must stay on this node. A leader of the previous release would take a cursor
-    /// inside a slot for its own, and skip keys.
-    fn is_bound_here(&self, args: Args<'_>) -> bool {
-        let cursor = str::from_utf8(args.get(1)).ok().and_then(|text| text.parse().ok());
-        self.replica.feature_level.agreed() < FeatureLevel::CURRENT
-            && cursor.is_some_and(|cursor| is_own_cursor(cursor, &self.replica.keyspace))
     }
 
     /// A command after forwarded ones is forwarded too, or waits for their replies.

@@ -246,8 +246,6 @@ impl Router<'_> {
             && kind == Kind::Read
             && matches!(entry.run, Run::Data(..))
             && !entry.spec.flags.has(Flags::BLOCKING)
-            // A follower may run the previous release, which continues only its own cursors.
-            && !entry.has(Traits::CURSOR)
             // The leader invalidates a key before its write commits, so no follower may have that
             // yet, and the client can read the key again on any connection.
             && !self.replica.keyspace.observer().is_enabled()

@@ -7,7 +7,7 @@
 //!
 //! Besides reads, a proxy sends HELLO, SELECT, `SESSION TOKEN`, `SESSION RESUME` with the position
 //! that later reads must reflect, and `CONSISTENCY SESSION`, after which the follower probes the
-//! leader before the next read. A follower of release 0.5.0 refuses the last one.
+//! leader before the next read.
 //!
 //! The follower answers NOTDONE and closes the stream if it does not reach the position within
 //! `session-wait`, has lost its leader or changed its role, or gets any other command. The

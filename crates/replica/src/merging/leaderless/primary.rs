@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
+use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_config::settings::OrderedWrites;
 use trefoil_replication::leaderless::{
     PrimaryAction, PrimaryRoute, PrimaryView, QUORUM, Quorums, claim_entry,
@@ -30,11 +30,7 @@ impl Merging {
     /// [serialize](Merging::serializes) too.
     #[must_use]
     pub fn orders_all_writes(&self, replica: &Replica) -> bool {
-        let is_wanted = match replica.settings.replication.ordered_writes() {
-            OrderedWrites::Auto => replica.feature_level.allows(FeatureLevel::CURRENT),
-            OrderedWrites::Conditional => false,
-            OrderedWrites::All => true,
-        };
+        let is_wanted = replica.settings.replication.ordered_writes() != OrderedWrites::Conditional;
         let quorums = replica.quorums();
         is_wanted
             && (self.serializes(replica, quorums) || self.orders_across_zones(replica, quorums))

@@ -1,7 +1,7 @@
 //! Says when zone-local quorums leave ordered commands to the primaries, and which replicas then
 //! exchange their zone's writes with the others (ADR 90).
 
-use trefoil_clock::{FeatureLevel, NodeId, RegionId, ShardId, Shards};
+use trefoil_clock::{NodeId, RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{LOCAL, QUORUM, Quorums};
 
 use crate::merging::state::Merging;
@@ -34,7 +34,6 @@ impl Merging {
             && overlaps(quorums.reads)
             && overlaps(quorums.writes)
             && replica.topology().is_leaderless()
-            && replica.feature_level.allows(FeatureLevel::CURRENT)
             && self.serializes(replica, self.majorities())
     }
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 use trefoil_cluster::state::PeerAddress;
 use trefoil_log::Disk;
 use trefoil_membership::table::State;
@@ -90,10 +90,7 @@ impl<D: Disk> MembershipDriver<D> {
             return Ok(());
         }
         self.agent.set_memory(self.replica.memory());
-        // An older member could not decode the report of such a call.
-        if self.replica.keyspace.feature_level() >= FeatureLevel(6) {
-            self.agent.set_cross_slot_call(self.replica.host.recent_cross_slot_call());
-        }
+        self.agent.set_cross_slot_call(self.replica.host.recent_cross_slot_call());
         for (from, message) in messages {
             if !from.is_outdated {
                 self.agent.on_message(now_ms, from.node, message);

@@ -1,7 +1,6 @@
 //! Asks the other regions whether this region's homes were moved while its leader was away, and
 //! reports the outcome (ADR 78).
 
-use trefoil_clock::FeatureLevel;
 use trefoil_replication::multi_leader::homes::{Confirmation, RegionView};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::txn::change_catalog;
@@ -63,7 +62,7 @@ impl Merging {
     /// At the start of a planned failover, logs that this leader is serving its homes, if it is.
     /// The caller holds the exclusive gate.
     pub(crate) fn hand_over_homes(&self, replica: &Replica, wall_ms: u64) {
-        if !replica.feature_level.allows(FeatureLevel::CURRENT) || !self.is_home(replica) {
+        if !self.is_home(replica) {
             return;
         }
         replica.notice_freeze();

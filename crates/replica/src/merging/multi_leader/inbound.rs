@@ -283,7 +283,7 @@ impl InboundStream {
         if let Some(query) = self.comparer.step(&rx.replica, rx.merging(), now.uptime_us / 1_000) {
             rx.send(&Message::Inspect { payload: &query });
         }
-        if self.comparer.lift_limits(&rx.replica, rx.merging()) {
+        if self.comparer.lift_limits(rx.merging()) {
             rx.send(&Message::Inspect { payload: Inspection::LIFT_LIMIT });
         }
         let deadline_us = self.comparer.deadline_ms().map_or(u64::MAX, |at_ms| at_ms * 1_000);

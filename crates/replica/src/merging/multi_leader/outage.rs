@@ -1,7 +1,7 @@
 //! Drives [`Outage`]: exchanges the reports of what absent members have been sent, and purges the
 //! tombstones that they cannot need.
 
-use trefoil_clock::{FeatureLevel, Hlc, RegionId};
+use trefoil_clock::{Hlc, RegionId};
 use trefoil_replication::multi_leader::{Outage, SendReport};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{Horizon, clock_to_bytes};
@@ -35,9 +35,7 @@ impl Merging {
     pub(super) fn put_send_report(&self, keyspace: &Keyspace, wall_ms: u64, out: &mut Vec<u8>) {
         // The time is read under the lock, so that it covers every message that is noted there.
         let mut outage = lock(&self.outage);
-        if keyspace.feature_level() >= FeatureLevel::CURRENT
-            && let Some(report) = outage.report(self.map(), now_stamp(keyspace, wall_ms))
-        {
+        if let Some(report) = outage.report(self.map(), now_stamp(keyspace, wall_ms)) {
             Note::Sent { at: report.at, sent: &clock_to_bytes(&report.sent) }.encode(out);
         }
     }

@@ -1,6 +1,6 @@
 //! One outbound link: combines the WAL sender's records with the quorum header.
 
-use trefoil_clock::{FeatureLevel, RegionId};
+use trefoil_clock::RegionId;
 use trefoil_config::region_map::RegionMap;
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::{Outbound, Round, SendPosition};
@@ -126,15 +126,10 @@ impl<D: Disk> OutboundLink<D> {
             sent_ms: cx.wall_ms,
             ahead_ms,
             end,
+            level: cx.replica.keyspace.feature_level().0 as u8,
             bytes: records,
             ..header.to_message()
         };
-        if sender.needs_current_level(cx.replica) {
-            message.level = FeatureLevel::CURRENT.0 as u8;
-        } else if std::mem::take(&mut message.tainted) != 0 {
-            // The previous release has no such field. A digest that differs confirms nothing.
-            message.claims = !message.claims;
-        }
         // Quorum peers are usually close, so latency matters more until the link backs up.
         let compresses = cx.replica.settings.replication.compresses();
         if compresses.unwrap_or_else(|| !merging.quorum.waits_for_acks() || backlog > 0) {

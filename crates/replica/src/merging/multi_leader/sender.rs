@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use thiserror::Error;
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, FeatureLevel, Hlc, Lsn, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, Shards, VersionVector};
 use trefoil_log::{Disk, TailError, TailRead, TailReader, WrittenEnd};
 use trefoil_replication::multi_leader::{LogFilter, Refusal, SenderView, TransferPlan};
 use trefoil_store::crdt::clock_of_bytes;
@@ -141,7 +141,6 @@ impl<D: Disk> WalSender<D> {
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
         let merging = &replica.merging;
-        self.filter.sends_parts = replica.keyspace.feature_level() < FeatureLevel::CURRENT;
         if let Some(request) = self.wanted.as_ref().filter(|_| self.sent() > Lsn::ZERO)
             && let Some(sample) = merging.sample_keys(replica, request, piece_len(replica))
         {
@@ -409,11 +408,6 @@ impl<D: Disk> WalSender<D> {
     pub fn imported_shards(&self) -> Option<Shards> {
         let data = self.state.as_ref()?.shards().among(Shards::DATA);
         (!data.is_empty() && self.takes.includes(data)).then_some(data)
-    }
-
-    /// Whether the output so far may need the current feature level.
-    pub(super) fn needs_current_level(&self, replica: &Replica) -> bool {
-        replica.keyspace.feature_level() == FeatureLevel::CURRENT || self.filter.has_sent_whole()
     }
 
     /// The subscribed shards.

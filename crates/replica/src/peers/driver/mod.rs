@@ -490,8 +490,6 @@ impl<D: Disk> Peers<D> {
             return self.on_subscribe(link, listen);
         }
         match message {
-            // Without an answer, the sender's REPLICATION VERIFY waits and reports nothing.
-            Message::Compare { .. } => return,
             Message::Inspect { payload } => return self.on_inspect(link, payload),
             Message::WantKeys { payload } => return self.on_want_keys(link, payload),
             Message::Relay { regions } => return self.on_relay(link, *regions),

@@ -302,7 +302,7 @@ fn is_epoch_final(replica: &Replica) -> bool {
 }
 
 fn seal(replica: &Replica, end: Lsn) -> Message<'static> {
-    Message::Seal(Some(replica.replication.position(end)))
+    Message::Seal(replica.replication.position(end))
 }
 
 impl Throttle {

@@ -193,7 +193,7 @@ impl Import {
             }
             Message::Sync => State::LogHoldings(Call::Sync),
             Message::Seal(source_end) => {
-                self.source_end = source_end;
+                self.source_end = Some(source_end);
                 State::LogHoldings(Call::Seal)
             }
             _ => return Err(failed("unexpected message")),

@@ -36,10 +36,10 @@ pub(super) enum Message<'a> {
     Replicate,
     /// Like `Replicate`, and they must be on disk as well.
     Sync,
-    /// Like `Replicate`, after the last effect. It has the source's last record before the freeze,
-    /// except from a new node of release 0.5.0. Before it replies, the receiver logs its new
-    /// holdings and starts to hold commands on the slots.
-    Seal(Option<Position>),
+    /// Like `Replicate`, after the last effect. It has the source's last record before the freeze.
+    /// Before it replies, the receiver logs its new holdings and starts to hold commands on the
+    /// slots.
+    Seal(Position),
     /// The reply to every message except `Effects`.
     Done,
 }
@@ -53,10 +53,7 @@ impl<'a> Message<'a> {
             Message::Effects(effects) => (3, Vec::new(), effects),
             Message::Replicate => (4, Vec::new(), &[]),
             Message::Sync => (5, Vec::new(), &[]),
-            Message::Seal(end) => {
-                let numbers = end.into_iter().flat_map(|end| [end.epoch.0, end.lsn.0]);
-                (6, numbers.flat_map(u64::to_le_bytes).collect(), &[])
-            }
+            Message::Seal(end) => (6, [end.epoch.0, end.lsn.0].map(u64::to_le_bytes).concat(), &[]),
             Message::Done => (7, Vec::new(), &[]),
         };
         let len = u32::try_from(head.len() + body.len()).ok()?;
@@ -84,11 +81,10 @@ impl<'a> Message<'a> {
             (3, effects) => Some(Message::Effects(effects)),
             (4, []) => Some(Message::Replicate),
             (5, []) => Some(Message::Sync),
-            (6, []) => Some(Message::Seal(None)),
             (6, _) => {
                 let (epoch, lsn) = payload.split_first_chunk()?;
                 let [epoch, lsn] = [*epoch, lsn.try_into().ok()?].map(u64::from_le_bytes);
-                Some(Message::Seal(Some(Position { epoch: Epoch(epoch), lsn: Lsn(lsn) })))
+                Some(Message::Seal(Position { epoch: Epoch(epoch), lsn: Lsn(lsn) }))
             }
             (7, []) => Some(Message::Done),
             _ => None,
@@ -121,8 +117,7 @@ mod tests {
                 Message::Catalog(ClusterId(7), b"users"),
                 Message::Begin(9, tables),
                 Message::Effects(b"effects"),
-                Message::Seal(None),
-                Message::Seal(Some(Position { epoch: Epoch(3), lsn: Lsn(1 << 40) })),
+                Message::Seal(Position { epoch: Epoch(3), lsn: Lsn(1 << 40) }),
             ][nth];
             let (mut frame, mut again) = (Vec::new(), Vec::new());
             prop_assert!(sent.encode(&mut frame).is_some());

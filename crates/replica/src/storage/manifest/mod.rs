@@ -135,8 +135,8 @@ impl Manifest {
         self.values.get(name).map_or_else(|| parameter(name).default, String::as_str)
     }
 
-    /// Stores a policy. `ordered-writes auto` is stored by omission, so that release 0.5.0 can
-    /// still open the directory, and a founder does not publish it.
+    /// Stores a policy. `ordered-writes auto` is stored by omission, so that a founder does not
+    /// publish it.
     fn set_policy(&mut self, name: &str, value: String) {
         if name == ordered_writes::NAME && value == ordered_writes::AUTO {
             self.values.remove(name);

@@ -99,6 +99,15 @@ fn version_2_is_pinned_and_its_levels_survive_a_restart() {
 }
 
 #[test]
+fn a_stored_degrade_after_is_ignored() {
+    let read = |lines: &str| {
+        let text = format::seal(&format!("trefoil-manifest 2\nfeature-level 5 5\n{lines}mode x"));
+        format::decode(text.as_bytes()).expect("a manifest of release 0.5.0")
+    };
+    assert_eq!(read("value degrade-after 50\nflag degrade-after 50\n"), read(""));
+}
+
+#[test]
 fn a_level_above_the_supported_one_is_refused() {
     let text = format::seal("trefoil-manifest 2\nfeature-level 90 3\nsomething new");
     let error = format::decode(text.as_bytes()).expect_err("too new").to_string();

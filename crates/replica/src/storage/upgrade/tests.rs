@@ -40,6 +40,17 @@ fn an_old_directory_names_its_peers_until_its_upgrade_is_finished() {
     assert!(ports().is_empty() && disk.open(REPLICATED).is_err());
 }
 
+#[test]
+fn an_unfinished_upgrade_to_the_previous_release_is_finished() {
+    let older = FeatureLevel(FeatureLevel::PREVIOUS.0 - 1);
+    for required in [older, FeatureLevel::PREVIOUS] {
+        let (disk, mut manifest) = (FaultDisk::new(), Manifest::default());
+        manifest.levels = Levels { required, agreed: older };
+        let file = finish(disk, manifest).expect("room");
+        assert_eq!(file.levels(), Levels::at(FeatureLevel::PREVIOUS));
+    }
+}
+
 fn directory(level: FeatureLevel) -> FaultDisk {
     let disk = FaultDisk::new();
     for name in FILES {

@@ -35,7 +35,7 @@ impl LocalRecords<'_> {
 /// The oldest record of which this replica has only a part, and when that was first seen.
 ///
 /// The log delivers whole records. Parts come from a state transfer, which brings one stripe at a
-/// time, and from the previous release.
+/// time, and from logs that were written below feature level 6.
 #[derive(Clone, Copy)]
 pub(super) struct Partial {
     lsn: Lsn,

@@ -165,7 +165,7 @@ impl HomeTable {
     }
 
     /// Where ordered commands run on the keys that [follow it](KeyHome::follows_default). `None`
-    /// below feature level 6 and in leaderless mode.
+    /// in leaderless mode.
     #[inline]
     #[must_use]
     pub fn default_home(&self) -> Option<KeyHome> {

@@ -145,33 +145,25 @@ fn a_record_is_one_note_with_the_subscribed_shards() {
     let (first, others) = (dot(2, 1, 5).in_shard(shard_of(b"b")), shards_of(b"ca"));
     let clock = &clock_to_bytes(&self::clock(&Vec::from_iter(first.and_in(others))));
     Note::Merged { dot: first, others, clock, effects: &deletes(b"bca") }.encode(&mut remote);
-    for (record, subscribed, sends_parts, notes) in [
-        (&local, "bca", false, &["bca"][..]),
-        (&local, "ca", false, &["ca"]),
-        (&local, "ca", true, &["c", "a"]),
-        (&remote, "bca", false, &["bca"]),
-        (&remote, "ca", false, &["ca"]),
-    ] {
-        let subscribed = shards_of(subscribed.as_bytes());
-        let filter = LogFilter::new(dot(1, 1, 0).origin, 0b111, VersionVector::default());
-        let mut filter = LogFilter { sends_parts, ..filter.within(subscribed) };
+    for (record, keys) in [(&local, "bca"), (&local, "ca"), (&remote, "bca"), (&remote, "ca")] {
+        let (keys, subscribed) = (keys.as_bytes(), shards_of(keys.as_bytes()));
+        let mut filter =
+            LogFilter::new(dot(1, 1, 0).origin, 0b111, VersionVector::default()).within(subscribed);
         sent(&mut filter, &[(1, start.clone())]);
         let mut out = Vec::new();
         filter.on_record((Lsn(9), Hlc(9)), record, &mut out).expect("a valid record");
         let mut rest = &out[..];
-        for keys in notes.iter().map(|it| it.as_bytes()) {
-            let Ok(Effect::Note(Note::Merged { dot, others, clock, effects })) =
-                Effect::decode(&mut rest)
-            else {
-                panic!("this is no record")
-            };
-            assert_eq!(
-                (others.with(dot.origin.shard().into()), effects),
-                (shards_of(keys), &deletes(keys)[..])
-            );
-            let clock = clock_of_bytes(clock).expect("a clock");
-            assert_eq!(clock, clock.within(subscribed), "no dependency is in another shard");
-        }
-        assert!(rest.is_empty() && filter.has_sent_whole() != sends_parts);
+        let Ok(Effect::Note(Note::Merged { dot, others, clock, effects })) =
+            Effect::decode(&mut rest)
+        else {
+            panic!("this is no record")
+        };
+        assert_eq!(
+            (others.with(dot.origin.shard().into()), effects),
+            (subscribed, &deletes(keys)[..])
+        );
+        let clock = clock_of_bytes(clock).expect("a clock");
+        assert_eq!(clock, clock.within(subscribed), "no dependency is in another shard");
+        assert!(rest.is_empty());
     }
 }

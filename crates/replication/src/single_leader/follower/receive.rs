@@ -77,7 +77,6 @@ impl Follower {
             | Message::Pulled { .. }
             | Message::Subscribe(_)
             | Message::RecordBatch(_)
-            | Message::Compare { .. }
             | Message::Inspect { .. }
             | Message::WantKeys { .. }
             | Message::Compressed { .. }

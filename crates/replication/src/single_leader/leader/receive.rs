@@ -87,7 +87,6 @@ impl Leader {
             | Message::Sync
             | Message::Subscribe(_)
             | Message::RecordBatch(_)
-            | Message::Compare { .. }
             | Message::Inspect { .. }
             | Message::WantKeys { .. }
             | Message::Compressed { .. }

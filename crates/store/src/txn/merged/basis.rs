@@ -1,7 +1,7 @@
 //! Relates what a transaction sends and writes to the provisional records that it has seen, so that
 //! a void one leaves no trace in either (ADR 76).
 
-use trefoil_clock::{FeatureLevel, Shards};
+use trefoil_clock::Shards;
 
 use crate::crdt::{Alert, Basis, CrdtState, DotMap, Validity};
 use crate::entry::Entry;
@@ -112,7 +112,6 @@ impl Txn<'_> {
     #[cold]
     fn may_be_partial(&mut self, crdt: &CrdtState, key: &[u8]) -> bool {
         let has_expiry = |dots: &DotMap| dots.expired.ends().len() > 0;
-        self.keyspace.feature_level() >= FeatureLevel::CURRENT
-            && self.with_dots(crdt, &self.keyspace.key(key), has_expiry) != Some(true)
+        self.with_dots(crdt, &self.keyspace.key(key), has_expiry) != Some(true)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_clock::{FeatureLevel, Shards, VersionVector};
+use trefoil_clock::{Shards, VersionVector};
 
 use super::provisional::{recall_unconfirmed, writes_to_bytes};
 use super::{IncomingValues, OutgoingSample, catch_up};
@@ -22,8 +22,6 @@ use crate::txn::{DetachedValue, StripeId, Txn, Writer};
 /// A request names at most this many keys, and a sample ends with the key that exceeds this size.
 const KEYS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 4 << 20;
-/// The first level at which all replicas can read a [`Note::Piece`].
-const PIECES_LEVEL: FeatureLevel = FeatureLevel(6);
 
 /// A replica's request for the state of its tainted keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,8 +84,8 @@ impl KeyRequest {
         Ok(KeyRequest { clock, keys })
     }
 
-    /// Samples the keys. A value above `piece_len` bytes will travel in pieces, if the feature
-    /// level allows. `None` while this replica lacks records of the requester. The caller merges.
+    /// Samples the keys. A value above `piece_len` bytes will travel in pieces. `None` while this
+    /// replica lacks records of the requester. The caller merges.
     #[must_use]
     pub fn sample(
         &self,
@@ -134,8 +132,6 @@ impl KeyRequest {
         }
         drop(txn);
         let stable = keyspace.standing()?.stable.within(partitions);
-        let has_pieces = keyspace.feature_level() >= PIECES_LEVEL;
-        let piece_len = if has_pieces { piece_len } else { usize::MAX };
         let mut sample = OutgoingSample::new(lsn, &clock, &stable, piece_len);
         for (name, state) in states {
             match state {

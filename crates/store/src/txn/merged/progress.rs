@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Dot, FeatureLevel, Lsn, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Lsn, ShardId, Shards, VersionVector};
 
 use crate::crdt::{
     Conflict, CrdtState, DotMap, ExpiryLimits, LastWrites, Provisional, RegionProgress,
@@ -162,9 +162,7 @@ impl Keyspace {
         self.conflicts()?.encode(&mut bytes);
         encode_unconfirmed(&self.provisional()?.writes(Shards::ALL, |_| true), &mut bytes);
         // After the list, so that a write which is corrected meanwhile is in one of the two.
-        if self.feature_level() >= FeatureLevel::CURRENT {
-            self.provisional()?.undone().encode(&mut bytes);
-        }
+        self.provisional()?.undone().encode(&mut bytes);
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 

@@ -1,8 +1,6 @@
 //! Searches the CRDT metadata for tombstones that can go during an outage, and writes the records
 //! that purge them; see [`crate::crdt::Horizon`].
 
-use trefoil_clock::FeatureLevel;
-
 use super::restore::origin_of;
 use crate::crdt::{CrdtState, Horizon, Purge};
 use crate::key::STRIPES;
@@ -39,8 +37,7 @@ pub fn purge_tombstones(
     PurgeCursor(next): &mut PurgeCursor,
 ) -> PurgeStep {
     let mut step = PurgeStep::default();
-    let crdt = keyspace.crdt().filter(|_| keyspace.feature_level() >= FeatureLevel::CURRENT);
-    let Some(crdt) = crdt else { return step };
+    let Some(crdt) = keyspace.crdt() else { return step };
     let places = usize::from(TABLES) * STRIPES;
     for _ in 0..places {
         let (table, stripe) = ((*next / STRIPES) as Table, (*next % STRIPES) as u16);

@@ -27,7 +27,7 @@ pub use copy::{Copied, copy_key, copy_slot};
 pub use sampler::{Population, random_key};
 pub(crate) use sampler::{Sampler, random_key_of_table};
 pub(crate) use scan::scan_table;
-pub use scan::{cursor_of_slot, is_own_cursor, scan, shard_of_cursor, slot_of_cursor};
+pub use scan::{cursor_of_slot, scan, shard_of_cursor, slot_of_cursor};
 pub use sizes::{SizeCursor, SizeFilter, SizeWalk, SizedKey};
 
 const SLOTS_PER_STRIPE: u16 = SLOTS / STRIPES as u16;

@@ -55,8 +55,7 @@ pub fn cursor_of_slot(slot: u16) -> u64 {
 }
 
 /// Whether this process has issued a cursor, inside a slot.
-#[must_use]
-pub fn is_own_cursor(cursor: u64, keyspace: &Keyspace) -> bool {
+fn is_own_cursor(cursor: u64, keyspace: &Keyspace) -> bool {
     !cursor.is_multiple_of(SLOT) && cursor & TAG_MASK == tag_of(keyspace)
 }
 

@@ -1,6 +1,6 @@
 //! HOME SET, HOME DEL and HOME DEFAULT.
 
-use trefoil_clock::{Dot, FeatureLevel, RegionId, SortedSet};
+use trefoil_clock::{Dot, RegionId, SortedSet};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_config::region_map::RegionMap;
 use trefoil_membership::table::State;
@@ -73,7 +73,6 @@ pub(super) const DEFAULT: Command<NodeHandler> = Command::new(
     Spec {
         name: "default",
         arity: -2,
-        level: FeatureLevel::CURRENT,
         summary: "Shows or moves the region that runs ordered commands on keys without a rule.",
         args: &[
             Arg { optional: true, ..Arg::required("region", ArgKind::String) },
@@ -150,12 +149,8 @@ pub(super) fn parse_rule<'a>(
     if without.contains(&map.own()) || home.is_some_and(|home| without.contains(&home)) {
         return Err(CommandError::Other("ERR WITHOUT cannot name this region or the new home"));
     }
-    if is_majority {
-        let level = node.replica.feature_level.check(FeatureLevel::CURRENT, "home|set MAJORITY");
-        level.map_err(CommandError::Detailed)?;
-        if home.is_none_or(|it| it == LOCAL) {
-            return Err(CommandError::Other("ERR MAJORITY needs the name of the preferred region"));
-        }
+    if is_majority && home.is_none_or(|it| it == LOCAL) {
+        return Err(CommandError::Other("ERR MAJORITY needs the name of the preferred region"));
     }
     Ok(Rule { home, without, is_majority })
 }
@@ -168,8 +163,6 @@ fn home_named(node: &Node, name: &[u8]) -> Result<RegionId, CommandError> {
     {
         return region;
     }
-    let level = node.replica.feature_level.check(FeatureLevel::CURRENT, "home|set LOCAL");
-    level.map_err(CommandError::Detailed)?;
     Ok(LOCAL)
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Each move is an ordinary change of a rule, with the checks of HOME SET.
 
-use trefoil_clock::{FeatureLevel, RegionId, SortedSet};
+use trefoil_clock::{RegionId, SortedSet};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{NodeCall, NodeHandler};
@@ -20,7 +20,6 @@ pub(super) const EVACUATE: Command<NodeHandler> = Command::new(
     Spec {
         name: "evacuate",
         arity: -4,
-        level: FeatureLevel::CURRENT,
         summary: "Moves all homes of a region to another, and makes its nodes unready.",
         args: &[REGION, Arg::required("heir", ArgKind::String), WITHOUT],
         ..CHANGES
@@ -41,7 +40,6 @@ pub(super) const RESUME: Command<NodeHandler> = Command::new(
     Spec {
         name: "resume",
         arity: 3,
-        level: FeatureLevel::CURRENT,
         summary: "Gives an evacuated region its homes back, and makes its nodes ready.",
         args: &[REGION],
         ..CHANGES

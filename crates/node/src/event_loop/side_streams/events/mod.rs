@@ -6,7 +6,7 @@
 //!
 //! A peer gets only the events that the source raises. A follower or proxy also gets those that the
 //! source receives and, unless it is the proxy of a leaderless cluster, those that the source's own
-//! flags select. A source of release 0.5.0 sends the latter as published messages instead.
+//! flags select.
 //!
 //! Flags are the bits of [`trefoil_config::event_classes`].
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, FeatureLevel, Lsn, NodeId, Shards, VersionVector};
+use trefoil_clock::{ClusterId, Lsn, NodeId, Shards, VersionVector};
 use trefoil_replica::feed::outbox::Kind;
 use trefoil_replica::topology::Mode;
 use trefoil_store::crdt::{clock_of_bytes, clock_to_bytes};
@@ -43,9 +43,9 @@ enum Frame<M> {
     Ack { has: Vec<Id>, is_sole_holder: bool },
     /// The messages from before the stream have been sent.
     CaughtUp,
-    /// Replaces `Batch` between regions from feature level 6. `writes` is the sender's version
-    /// vector, encoded as in a record. The receiver delivers and acknowledges this batch, and all
-    /// later ones, only once it has merged that vector and committed the result.
+    /// Replaces `Batch` between regions. `writes` is the sender's version vector, encoded as in a
+    /// record. The receiver delivers and acknowledges this batch, and all later ones, only once it
+    /// has merged that vector and committed the result.
     CausalBatch { writes: Vec<u8>, messages: Vec<(u32, M)> },
 }
 
@@ -314,10 +314,7 @@ impl Exchange {
 
     /// The frame for messages that have just been read from the history.
     fn batch_frame<M>(&self, node: &Node, messages: Vec<(u32, M)>) -> Frame<M> {
-        if self.terms.neighbor == Neighbor::Peer
-            && node.topology().mode == Mode::MultiLeader
-            && node.replica.feature_level.allows(FeatureLevel::CURRENT)
-        {
+        if self.terms.neighbor == Neighbor::Peer && node.topology().mode == Mode::MultiLeader {
             // Every write of the region passes through this leader before it is acknowledged. So
             // the current vector covers those before each message, whichever node published that.
             let writes = clock_to_bytes(&node.replica.keyspace.seen(Shards::ALL));

@@ -1,9 +1,7 @@
 //! Decides which commands the default home runs (ADR 87).
 
-use trefoil_clock::FeatureLevel;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{Flags, Traits};
-use trefoil_replica::topology::Mode;
 use trefoil_replication::multi_leader::homes::HomeTable;
 use trefoil_wire::Args;
 
@@ -71,22 +69,6 @@ impl Router<'_> {
             && !is_planted(Defect::RenewalStaysLocal)
     }
 
-    /// Whether this is a region below the feature level that brings a default home.
-    #[inline]
-    pub(in crate::worker::route) fn may_get_default_home(&self) -> bool {
-        self.executor.lacks_level(FeatureLevel::CURRENT)
-            && self.state.topology.mode == Mode::MultiLeader
-    }
-
-    /// Whether a command must be retried, because this new region is about to learn of that level.
-    pub(super) fn awaits_default_home(&mut self, command: Command<'_>) -> bool {
-        let may_be_ordered = match command.kind {
-            Kind::Write => !command.is_queued && is_ordered(command.entry, command.args),
-            kind => kind == Kind::Watch || command.is_exec(),
-        };
-        may_be_ordered && self.may_get_default_home() && self.awaits_level(FeatureLevel::CURRENT)
-    }
-
     /// Sends a plain command after the session's ordered ones that are in flight. Here it would
     /// wait for their replies, and the next ordered one would take another round trip.
     pub(super) fn follow_to_default_home(
@@ -102,7 +84,7 @@ impl Router<'_> {
             && footprint.only_follows_default()
             && matches!(entry.run, Run::Data(..))
             && !entry.spec.flags.has(Flags::BLOCKING)
-            && !entry.has(Traits::CURSOR)
+            && kind != Kind::Scan
             && !entry.has(Traits::EXTERNAL_EFFECTS)
             && !session.is_tracking();
         (may_move && session.routes().homes.take_place_behind())

@@ -37,10 +37,6 @@ impl Router<'_> {
         if self.executor.is_nested() {
             return None;
         }
-        if self.awaits_default_home(command) {
-            self.retry_later();
-            return Some(Route::Wait);
-        }
         let is_ordered = self.needs_default_home(session, command);
         let table = self.executor.homes().table.as_deref()?;
         if !command.follows_forwarded && is_home_of_only_key(table, session, command, is_ordered) {
@@ -76,9 +72,6 @@ impl Router<'_> {
 
     #[inline(never)]
     fn is_served_by_home(&mut self, session: &mut Session, command: Command<'_>) -> bool {
-        if self.may_get_default_home() && default::is_ordered(command.entry, command.args) {
-            return false;
-        }
         let is_ordered = self.needs_default_home(session, command);
         let table = self.executor.homes().table.as_deref();
         table.is_none_or(|table| is_home_of_only_key(table, session, command, is_ordered))

@@ -8,7 +8,7 @@
 //! tainted.
 
 use trefoil_clock::{RegionId, ShardId, Shards};
-use trefoil_commands::{Flags, Traits};
+use trefoil_commands::Flags;
 use trefoil_replica::storage::wal::LogHealth;
 
 use crate::session::Session;
@@ -85,10 +85,8 @@ impl Router<'_> {
             Kind::End => needs_leader(session, entry),
             _ => false,
         };
-        // A cursor is valid only on its node, and a follower looks up the outcome of its commands
-        // in this node's log.
-        let is_bound = entry.has(Traits::CURSOR)
-            || session.is_tracking()
+        // A follower looks up the outcome of its commands in this node's log.
+        let is_bound = session.is_tracking()
             || session.is_homed()
             || session.watched() > 0
             || (session.is_peer() && session.routes().is_recovered_by_follower);

@@ -16,7 +16,7 @@ mod quorum;
 mod replicas;
 mod zones;
 
-use trefoil_clock::{FeatureLevel, Shards};
+use trefoil_clock::Shards;
 use trefoil_commands::RouteClass;
 use trefoil_replica::TermCheck;
 use trefoil_store::txn::WriteOrder;
@@ -121,12 +121,8 @@ impl Worker {
             terms: term.map(|_| self.routing.clearance.won_terms(&self.replica)),
             led: term.map_or(Shards::NONE, |term| term.shards),
             lacks_majority,
-            is_ordered: match term {
-                Some(_) if !session.has_majority_home() => {
-                    !self.executor.lacks_level(FeatureLevel::CURRENT)
-                }
-                _ => session.is_ordered_by_home(),
-            },
+            is_ordered: (term.is_some() && !session.has_majority_home())
+                || session.is_ordered_by_home(),
         });
         match self.reserve_ids(session, term?, call) {
             Ok(true) => {

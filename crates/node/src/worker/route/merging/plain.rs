@@ -75,7 +75,7 @@ impl Router<'_> {
     #[inline]
     fn needs_primary(&mut self, session: &Session, entry: &Entry, args: Args<'_>) -> bool {
         let ordered = self.state.clearance.ordered(self.replica);
-        self.need_of_write(ordered, entry, args) != Need::None
+        ordered.need_of(entry, args) != Need::None
             && self.replica.merging.serializes(self.replica, session.quorums(self.node))
     }
 

@@ -10,12 +10,11 @@
 //!
 //! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
-use trefoil_clock::{FeatureLevel, RegionId, Shards, SortedMap};
-use trefoil_commands::{Flags, Traits};
+use trefoil_clock::{RegionId, Shards, SortedMap};
+use trefoil_commands::Flags;
 use trefoil_config::region_map::Participation;
 use trefoil_replica::merging::state::Merging;
 use trefoil_replication::leaderless::PrimaryRoute;
-use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
 
 use super::conditional::{Need, Ordered, may_claim_token};
@@ -24,11 +23,11 @@ use crate::mail::Mail;
 use crate::node::Node;
 use crate::session::transaction::Queue;
 use crate::session::{Restrictions, Session};
-use crate::table::{Entry, Run};
+use crate::table::Run;
 use crate::waiters::{State, Waiter};
 use crate::worker::Router;
 use crate::worker::route::slots::{CROSS_SLOT, has_foreign_pattern, spans_slots, splits_by_key};
-use crate::worker::route::{Command, Kind, LOCAL, Route, Scope, is_about_connection};
+use crate::worker::route::{Command, Kind, LOCAL, Route, Scope};
 
 const CROSS_SHARD: &str =
     "CROSSSLOT WATCH and its transaction must use keys of one shard: give them a common {tag}";
@@ -152,14 +151,14 @@ impl Router<'_> {
                 Need::Always
             }
             (Kind::Read, _) => Need::None,
-            (Kind::Write, _) => self.need_of_write(ordered, entry, args),
+            (Kind::Write, _) => ordered.need_of(entry, args),
             (Kind::Watch, None) => Need::Always,
             (Kind::End, Some(queue)) if command.is_exec() && !queue.is_broken() => {
                 if session.watched_partitions().is_none() {
                     if !self.has_primaries(merging, session) {
                         return None;
                     }
-                    return Some(self.need_of_transaction(ordered, queue));
+                    return Some(ordered.need_of_queue(queue));
                 }
                 Need::Always
             }
@@ -169,31 +168,6 @@ impl Router<'_> {
             }
             _ => return None,
         })
-    }
-
-    #[inline]
-    pub(super) fn need_of_write(&self, ordered: Ordered, entry: &Entry, args: Args<'_>) -> Need {
-        match ordered.need_of(entry, args) {
-            Need::None if self.orders_blind_writes(ordered) && entry.spec.writes_keys() => {
-                Need::Weak
-            }
-            need => need,
-        }
-    }
-
-    fn need_of_transaction(&self, ordered: Ordered, queue: &Queue) -> Need {
-        let need = ordered.need_of_queue(queue);
-        let is_included = self.orders_blind_writes(ordered)
-            && queue.calls().any(|call| call.entry.spec.writes_keys())
-            && !queue.calls().any(|call| is_about_connection(call.entry));
-        if is_included { need.max(Need::Weak) } else { need }
-    }
-
-    /// Release 0.5.0 would add a concurrent increment to the value of a blind write, so until the
-    /// feature level rises, `ordered-writes all` covers those too.
-    #[inline]
-    fn orders_blind_writes(&self, ordered: Ordered) -> bool {
-        ordered == Ordered::All && !self.replica.feature_level.allows(FeatureLevel::CURRENT)
     }
 
     fn serializes(&self, merging: &Merging, session: &Session) -> bool {
@@ -259,7 +233,6 @@ impl Router<'_> {
             && matches!(entry.run, Run::Data(..))
             && !entry.spec.keys.is_empty()
             && !entry.spec.flags.has(Flags::BLOCKING)
-            && !entry.has(Traits::CURSOR)
             && !session.is_tracking();
         let partitions = may_move.then(|| fenced_partitions(merging, session, command))?;
         if !has_one_primary(merging, partitions) || self.is_moved(merging, session, partitions) {

@@ -13,7 +13,7 @@ mod suspect;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use trefoil_clock::{FeatureLevel, RegionId, Shards};
+use trefoil_clock::{RegionId, Shards};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 
@@ -86,17 +86,13 @@ impl Comparer {
 
     /// Lifts `scrub-bandwidth` while a command waits, also for a scheduled task that it waits
     /// behind. Returns whether to send [`Inspection::LIFT_LIMIT`].
-    pub(super) fn lift_limits(&mut self, replica: &Replica, merging: &Merging) -> bool {
+    pub(super) fn lift_limits(&mut self, merging: &Merging) -> bool {
         let Some(task) = &mut self.task else { return false };
         if lock(&merging.passes).requested.is_empty() {
             return false;
         }
         task.local.iter_mut().for_each(Inspection::lift_limit);
-        // The previous release would take the message for a malformed query, and answer it.
-        if !task.awaits_peer || replica.keyspace.feature_level() < FeatureLevel::CURRENT {
-            return false;
-        }
-        !std::mem::replace(&mut task.has_lifted_limit, true)
+        task.awaits_peer && !std::mem::replace(&mut task.has_lifted_limit, true)
     }
 
     pub(super) fn on_answer(&mut self, payload: &[u8]) {

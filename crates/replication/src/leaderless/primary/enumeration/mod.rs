@@ -94,7 +94,7 @@ struct Bounds {
     start: &'static [(usize, Step)],
     /// The steps that are tried besides deliveries, corrections and elections.
     steps: &'static [Step],
-    /// Records can arrive one partition at a time, as from the previous release.
+    /// Records can arrive one partition at a time, as in a state transfer.
     has_parts: bool,
     /// These nodes take no further step until the others have all records.
     passive: &'static [usize],

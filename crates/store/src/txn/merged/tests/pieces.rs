@@ -2,7 +2,6 @@
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use trefoil_clock::FeatureLevel;
 
 use super::histories::{cases, command, item_command, sketch_command};
 use super::provisional::{correct_with, depose};
@@ -114,7 +113,7 @@ proptest! {
 }
 
 #[test]
-fn the_record_holds_only_the_difference_from_level_6() {
+fn the_record_holds_only_the_difference() {
     let all = |command: fn(u8) -> Command| (0..=u8::MAX).map(command).collect::<Vec<_>>();
     let fill = Command::Large(StringCommand::Fill(1, SHARED_LEN_MIN));
     let cases = [
@@ -127,16 +126,13 @@ fn the_record_holds_only_the_difference_from_level_6() {
         (vec![fill], Command::Large(StringCommand::SetRange(5_000, 2))),
     ];
     for (before, void) in cases {
-        for (level, is_whole) in [(5, true), (6, false)] {
-            let mut regions = tainted(&[before.clone(), vec![void], Vec::new()]);
-            regions[1].keyspace.set_feature_level(FeatureLevel(level));
-            correct_with(&mut regions, (1, 0), 64, |notes| assert_eq!(notes.len() == 1, is_whole));
-            assert_eq!(regions[0].contents(), regions[1].contents());
-            let mut effects = &regions[0].records.last().expect("it has logged").1[..];
-            for _ in ["spans", "corrected"] {
-                Effect::decode(&mut effects).expect("the encoding is valid");
-            }
-            assert_eq!(effects.len() > 100, is_whole, "{void:?}");
+        let mut regions = tainted(&[before, vec![void], Vec::new()]);
+        correct_with(&mut regions, (1, 0), 64, |notes| assert_ne!(notes.len(), 1));
+        assert_eq!(regions[0].contents(), regions[1].contents());
+        let mut effects = &regions[0].records.last().expect("it has logged").1[..];
+        for _ in ["spans", "corrected"] {
+            Effect::decode(&mut effects).expect("the encoding is valid");
         }
+        assert!(effects.len() <= 100, "{void:?}");
     }
 }

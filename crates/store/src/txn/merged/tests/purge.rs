@@ -198,17 +198,6 @@ fn the_absent_region_continues_its_run_of_a_deleted_counter() {
     }
 }
 
-#[test]
-fn nothing_is_purged_at_the_previous_feature_level() {
-    let mut region = Region::new(0);
-    [Increase(1), Delete].into_iter().for_each(|command| region.run(b"k", &[command]));
-    while region.keyspace.compact_metadata(0) {}
-    region.keyspace.set_feature_level(trefoil_clock::FeatureLevel::PREVIOUS);
-    let (horizon, cursor) =
-        (Horizon { received: region.keyspace.clock(), absence: None }, &mut PurgeCursor::default());
-    assert_eq!(purge_tombstones(&region.keyspace, &mut region.writer, &horizon, cursor).purged, 0);
-}
-
 /// Mostly what leaves tombstones.
 fn removing_command() -> impl Strategy<Value = Command> {
     prop_oneof![
