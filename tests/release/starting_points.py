@@ -20,6 +20,11 @@ def lone(fleet):
     return [start(fleet, fsync="always")]
 
 
+def pair(fleet):
+    first = start(fleet)
+    return [first, start(fleet, via=first)]
+
+
 def single_leader(fleet):
     first = start(fleet, acks="semi-sync:1")
     return [first, start(fleet, via=first), start(fleet, via=first)]

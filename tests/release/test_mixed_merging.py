@@ -33,7 +33,7 @@ def race(world, name, remover, writer):
 
 
 def assert_one_default_home(nodes):
-    """All regions choose the same home without being told, so racing increments get distinct numbers."""
+    """Regions of both releases choose the same home without being told, so racing increments get distinct numbers."""
     assert [pairs(until(lambda one=one: one.ask("HOME", "DEFAULT")))["region"] for one in nodes] == NAMES[:1] * 3
     with ThreadPoolExecutor(len(nodes)) as pool:
         counts = pool.map(lambda one: [one.ask("INCR", "ids") for _ in range(20)], nodes)
@@ -48,6 +48,8 @@ def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  #
 
     with contextlib.closing(Regions(start_member, quorums, static=True, first=2)) as world:
         until(lambda: all(level(one) == OLD for one in world.nodes), "the older level")
+        assert_one_default_home(world.nodes)
+        world.make_local()
         for remover, writer in itertools.permutations([0, 2]):
             counter = race(world, f"mixed{remover}", remover, writer)
             assert merged(world)[counter][0] == b"1"
@@ -59,8 +61,6 @@ def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  #
         assert merged(world)[counter][0] == b"1"
 
         reach_new_level(world.nodes)
-        assert_one_default_home(world.nodes)
-        world.make_local()
         counter = race(world, "upgraded", 0, 2)
         assert merged(world)[counter] == (b"1", DEADLINE_MS)
         world.settle()
@@ -75,6 +75,7 @@ def test_json_and_positions_of_both_releases_merge(node, old, new, quorums):  # 
 
     with contextlib.closing(Regions(start_member, quorums, static=True)) as world:
         until(lambda: all(level(one) == OLD for one in world.nodes), "the older level")
+        world.make_local()
         # The padding makes it a long command.
         edits = [f'JSON.MERGE j $ {{"list":[],"a":"{"x" * 2_000_000}"}}', "JSON.ARRAPPEND j $.list 1"]
         concurrently(world, ["JSON.SET array $ [0,1,2,3,4]", "RPUSH list 0 1 2 3 4"], edits, edits)
@@ -85,7 +86,6 @@ def test_json_and_positions_of_both_releases_merge(node, old, new, quorums):  # 
         assert world.nodes[0].terminate() == 0
         world.nodes[0].restart()
         reach_new_level(world.nodes)
-        world.make_local()
         concurrently(world, [], edits[1:], edits[1:])
         assert shown(world, "j", ".list") == "[1,1,1,1]"
         check_items(world, move_to_the_middle(world.nodes[0], 40))

@@ -1,7 +1,4 @@
-"""A proxy works with nodes of the other release.
-
-The exception is an earlier proxy outside the default home, which cannot run ordered commands at the new level.
-"""
+"""A proxy works with nodes of the other release."""
 
 import contextlib
 
@@ -36,6 +33,8 @@ def test_an_earlier_proxy_reaches_keys_with_a_home_in_another_region(node, start
         with Client(start(old, Proxy, cluster=addresses([first]))) as client:
             assert client("SET plain 1", "SET near:n 1", "INCR far:n") == "+OK|+OK|:1"
             assert client("INCR plain") == ":2", "its own region is the default home"
+        with Client(start(old, Proxy, cluster=addresses(world.nodes[-1:]))) as client:
+            assert client("INCR plain") == ":3", "another region is the default home"
         assert world.nodes[-1].ask("GET", "far:n") == b"1"
 
 

@@ -51,7 +51,7 @@ def test_a_rolling_upgrade_loses_no_acknowledged_write(begin, kind, old, new, tm
     roll_back_and_upgrade(begin(*KINDS[kind]), old, new, tmp_path)
 
 
-@pytest.mark.parametrize("kind", ["single-leader", "leaderless-live"])
+@pytest.mark.parametrize("kind", ["single-leader", "sharded", "multi-leader-live", "leaderless-live"])
 def test_proxies_of_both_releases_serve_throughout(start, begin, kind, old, new, tmp_path):
     upgrade = begin(*KINDS[kind])
     for release in (old, new):
@@ -141,6 +141,30 @@ def test_a_lone_node_is_upgraded_at_once_and_goes_back_through_a_backup(begin, o
     upgrade.assert_nothing_lost([node])
     with using(old), restored(tmp_path, store) as copy:
         assert copy.ask("EXISTS", *saved) == len(saved)
+
+
+def test_a_pair_is_rolled_back_and_upgraded_with_planned_failovers(begin, old, new):
+    """A pair without a witness has no automatic failover, so no leader is killed."""
+    upgrade = begin(starting_points.pair, Upgrade)
+    other, canary = upgrade.group
+    upgrade.restart(canary, new)
+    upgrade.make_leader(canary)
+    upgrade.write_sample(canary)
+    levels.assert_unfinished(upgrade, new)
+    assert canary.ask("SAVE")
+    upgrade.write_sample(other)
+    upgrade.make_leader(other)
+    upgrade.restart(canary, old)
+    upgrade.assert_nothing_lost([canary])
+
+    upgrade.restart(canary, new)
+    upgrade.make_leader(canary)
+    upgrade.restart(other, new)
+    levels.assert_finished(upgrade, new)
+    restart_all_and_refuse_rollback(upgrade, old, new)
+    upgrade.write_sample(other)
+    upgrade.close()
+    upgrade.assert_nothing_lost(upgrade.data_nodes)
 
 
 # The flags that a further node needs beside those that name its group.

@@ -6,6 +6,7 @@ import pytest
 import starting_points
 from conftest import command_line
 from feature_levels import assert_finished
+from harness.clusters.levels import OLD
 from harness.clusters.live_members import fleet, trefoil  # noqa: F401
 from harness.workloads.release_samples import assert_samples, write_sample
 from releases import new, older  # noqa: F401
@@ -37,7 +38,7 @@ def test_one_node_refuses_to_go_ahead_and_all_together_keep_their_data(fleet, ki
     upgrade.await_health()
     samples = {"before": write_sample(nodes[0], "before")}
     with using(new):
-        assert "runs a release before 0.5.0" in trefoil("status", "-p", nodes[0].port, code=3)
+        assert f"runs a release before 0.{OLD}.0" in trefoil("status", "-p", nodes[0].port, code=3)
 
     # The first node has no --join, and the last one is alone in its region if there are regions.
     for at, node in enumerate([nodes[0], nodes[-1]]):

@@ -81,9 +81,7 @@ class Upgrade:
             status = status_of(self.nodes[0])
             assert [node["healthy"] for node in status["nodes"]] == [True] * len(self.nodes), status["alerts"]
             assert all(link["up"] for link in status["links"]), status["links"]
-            # The two releases have different defaults for this parameter.
-            alerts = [it for it in status["alerts"] if not it["text"].startswith("default-consistency differs")]
-            assert {alert["kind"] for alert in alerts} <= {"versions", "diverged"}, alerts
+            assert {alert["kind"] for alert in status["alerts"]} <= {"versions", "diverged"}, status["alerts"]
 
         retry(check)
 
