@@ -2,11 +2,12 @@
 
 PYTHONPATH=tests/clients target/peers/venv/bin/python tests/release/write_fixtures.py BINARY tests/fixtures/VERSION
 
-Further arguments select kinds of fixtures. The kinds of write_unmerged.py work with a binary of any release, and the
-others need 0.5.0 or later.
+Further arguments select kinds of fixtures. The kinds of write_unmerged.py work with a binary of any release. Those of
+write_homes.py, `homes` and `imposed` need 0.6.0 or later, and the others 0.5.0 or later.
 """
 
 import functools
+import itertools
 import json
 import os
 import re
@@ -15,9 +16,13 @@ import sys
 import tempfile
 from pathlib import Path
 
-from clusters import until
+import write_homes
+import write_unmerged
+from clusters import caught_up, pairs, until
 from conftest import free_port
 from harness.clients.memcached_client import ANY_PORT
+from harness.clusters.failover import Witness, all_vote
+from harness.clusters.home_rules import set_default, set_home
 from harness.clusters.levels import level
 from harness.clusters.live_members import Fleet, settle, trefoil
 from harness.clusters.sharded import Sharded
@@ -25,10 +30,10 @@ from harness.clusters.topologies import YEAR_2100_MS
 from harness.features.backups import FIXTURE_KEY, archived, backup
 from harness.features.change_feeds import await_feed
 from harness.processes.data_files import TARGET, flip, repaired
-from harness.workloads import level3_samples, level4_samples, level5_samples
+from harness.workloads import level3_samples, level4_samples, level5_samples, level6_samples
 from harness.workloads.release_samples import assert_samples, change, connect, create, write_sample
 from harness.workloads.unmerged_samples import level_of
-from write_unmerged import BUILDERS, HOST, SINCE
+from write_unmerged import HOST, SINCE
 
 # Relative to a node's folder, so that no file records a path of this machine.
 BACKUPS = {"backup_to": "../backups", "backup_key_file": "../backup.keys", "backup_log_interval": 2_000}
@@ -63,13 +68,16 @@ def multi_leader(fleet):
 
 
 def write_ordered(node, part):
-    """Counts and takes a lock through a region's default home, if the release has one. Returns the values."""
-    if node.options.get("region") != "eu" or level(node) < SINCE["default_home"]:
+    """From level 6, counts and takes a lock through a default home or a primary. Returns the values."""
+    if "region" not in node.options or level(node) < SINCE["default_home"]:
         return {}
     count, lock = f"{part}:ordered:count", f"{part}:ordered:lock"
     assert [node.ask("INCRBY", count, by) for by in (3, 4)] == [3, 7]
     assert node.ask("SET", lock, "owner", "NX", "PXAT", YEAR_2100_MS)
-    return {count: "7", lock: "owner"}
+    # Leaderless replicas log this as one record, although its keys are in several partitions.
+    spanning = {f"{part}:spanning:{at}": str(at) for at in range(32)}
+    assert node.ask("MSET", *itertools.chain(*spanning.items()))
+    return {count: "7", lock: "owner", **spanning}
 
 
 def fill(nodes, folder):
@@ -128,6 +136,61 @@ def filled(form):
     return build
 
 
+def homes(fleet):
+    """Three regions with every kind of rule, after a planned failover in one and the evacuation of another."""
+    first = start(fleet, mode="multi-leader", region="us")
+    nodes = settle([first, *(start(fleet, via=first, region=name) for name in ("us", "eu", "ap"))])
+    _, second, eu, ap = nodes
+    archived(*nodes)
+    first.alter(ack_level="flushed")
+    set_default(nodes, "eu", "MAJORITY")
+    set_home(nodes, "elected:", "eu", "MAJORITY")
+    set_home(nodes, "fixed:", "us")
+    set_home(nodes, "evacuated:", "ap")
+    set_default(nodes, "LOCAL", prefix="local:")
+    level6_samples.assert_rules(nodes, level6_samples.RULES | {"evacuated:": ("ap", False)})
+    level6_samples.write_sample(ap, "snapshot")
+    trefoil("failover", "-p", first.port)
+    caught_up(second, first)
+    trefoil("region", "evacuate", "ap", "--to", "us", "--grace", 0, "-p", eu.port)
+    level6_samples.assert_rules(nodes)
+    level6_samples.assert_samples(nodes, ["snapshot"])
+    # The other two nodes, and the archive, have the rules only in their logs.
+    assert second.ask("SAVE") and eu.ask("SAVE")
+    level6_samples.write_sample(first, "log")
+    level6_samples.assert_samples(nodes, ["snapshot", "log"])
+    keys = ["--backup-key-file", fleet.folder / "backup.keys"]
+    backup("create", "-p", eu.port, "--to", fleet.folder / "backups-base", *keys)
+    archived(*nodes)
+    return {"parts": ["snapshot", "log"]}
+
+
+def imposed(fleet):
+    """A pair with a witness, whose follower was forced to lead. The old leader has been down since, with one write."""
+
+    def addresses():
+        return {"peer": f"{HOST}:{free_port()}", "bind": f"127.0.0.1 {HOST}", "client_announce": HOST}
+
+    leader = fleet.start(**addresses(), memcache=ANY_PORT)
+    follower = fleet.start(via=leader, **addresses(), memcache=ANY_PORT)
+    (fleet.folder / "witness").mkdir()
+    witness = Witness(fleet.folder / "witness", {**addresses(), "threads": 1, "join": leader.options["peer"]})
+    fleet.nodes.append(witness)
+    all_vote(fleet.nodes)
+    leader.alter(ack_level="flushed")
+    samples = {"snapshot": write_sample(leader, "snapshot")}
+    caught_up(leader, follower)
+    until(lambda: sum(pairs(row)["electable"] for row in leader.ask("CLUSTER", "MEMBERS")) == 2, "a whole pair")
+    assert follower.ask("SAVE")
+    follower.kill()
+    assert leader.ask("SET", "only-copy", 1)
+    leader.kill()
+    follower.restart()
+    until(lambda: "--force" in trefoil("failover", "-p", follower.port, code=1), "the refusal of a lossless failover")
+    trefoil("failover", "--force", "-p", follower.port)
+    return {"samples": samples | {"log": write_sample(follower, "log")}}
+
+
 def write_small_sample(node, part):
     level4_samples.write_sample(node, part)
     return write_sample(node, part)
@@ -184,6 +247,10 @@ def kill(nodes):
         node.kill()
 
 
+def kill_survivors(nodes):
+    kill([node for node in nodes if node.process.poll() is None])
+
+
 def write_fixture(build, stop, folder, archive):
     fleet = Fleet(folder)
     (folder / "backup.keys").write_text(FIXTURE_KEY)
@@ -205,7 +272,7 @@ def write_fixture(build, stop, folder, archive):
     for log in sorted([*folder.rglob("data/*.log"), *folder.rglob("data/damaged*")]):
         subprocess.run(["cp", "--sparse=always", log, f"{log}.sparse"], check=True)
         Path(f"{log}.sparse").replace(log)
-    paths = [folder / "expected.json", *folder.glob("backups"), *(node.data for node in fleet.nodes)]
+    paths = [folder / "expected.json", *sorted(folder.glob("backups*")), *(node.data for node in fleet.nodes)]
     for file in filter(Path.is_file, (file for path in paths for file in path.rglob("*"))):
         assert bytes(folder) not in file.read_bytes(), f"{file} records a path of this machine"
     members = [path.relative_to(folder) for path in paths]
@@ -217,10 +284,12 @@ def main(binary, into, kinds):
     os.environ["SERVER_UNDER_TEST"] = str(binary.resolve(strict=True))
     into.mkdir(exist_ok=True)
     clusters = {"sharded": filled(sharded), "leaderless": filled(leaderless), "multi-leader": filled(multi_leader)}
-    stopped = clusters | {"fenced": fenced, "repaired": damaged_and_repaired}
-    killed = {kind: functools.partial(build, level=level_of(into.name)) for kind, build in BUILDERS.items()}
-    for kind in kinds or [*stopped, *killed]:
-        build, stop = (killed[kind], kill) if kind in killed else (stopped[kind], terminate)
+    stopped = clusters | {"homes": homes, "fenced": fenced, "repaired": damaged_and_repaired}
+    fixtures = {kind: (build, terminate) for kind, build in stopped.items()} | {"imposed": (imposed, kill_survivors)}
+    for kind, build in (write_unmerged.BUILDERS | write_homes.BUILDERS).items():
+        fixtures[kind] = (functools.partial(build, level=level_of(into.name)), kill)
+    for kind in kinds or fixtures:
+        build, stop = fixtures[kind]
         with tempfile.TemporaryDirectory() as folder:
             write_fixture(build, stop, Path(folder), into / f"{kind}.tar.gz")
 

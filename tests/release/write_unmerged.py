@@ -36,7 +36,8 @@ from redis.crc import key_slot
 HOST = "127.0.0.200"
 TAG = "{unmerged}"
 # The first feature level that has each of these.
-SINCE = {"backups": 2, "primaries": 2, "feature_level": 3, "once": 3, "reservations": 4, "default_home": 6}
+SINCE = {"backups": 2, "primaries": 2, "feature_level": 3, "once": 3, "reservations": 4}
+SINCE |= {"default_home": 6, "whole_records": 6}
 # The isolated side must renew its keys within this time.
 SOON_SECONDS = 30
 # While KEYS[1] exists, it logs once it has been found slow and started again, and then leaves time to cut the links.
@@ -221,8 +222,12 @@ def hints(fleet: Fleet, level: int) -> dict[str, Any]:
         cluster.sever()
         retry(lambda: cluster.connected.ask("SET", f"{TAG}:placed", 2))
         cluster.write_both_sides()
+        # From level 6, the stand-in keeps a write to several partitions as one record.
+        spanning = {f"spanning:{at}": str(at) for at in range(32 if level >= SINCE["whole_records"] else 0)}
+        if spanning:
+            assert cluster.connected.ask("MSET", *itertools.chain(*spanning.items()))
         assert any(pairs(row)["records"] for row in stand_in.ask("HINTS"))
-        return cluster.expected()
+        return cluster.expected() | {"spanning": spanning}
 
 
 BUILDERS = {"unmerged-regions": regions, "unmerged-leaderless": leaderless, "unmerged-hints": hints}

@@ -2,15 +2,17 @@
 
 import pytest
 import redis
-from clusters import pairs, until
+from clusters import caught_up, pairs, until
 from conftest import free_port
 from harness.clients.library_probes import assert_origin
 from harness.clients.memcached_client import ANY_PORT
+from harness.clusters.failover import Witness
 from harness.clusters.live_members import fleet, settle, table, trefoil  # noqa: F401
 from harness.clusters.sharded import Sharded
 from harness.clusters.topologies import unpack_release
 from harness.features.backups import FIXTURE_KEY, backup, refusal
-from harness.workloads import level3_samples, level4_samples, level5_samples
+from harness.workloads import level3_samples, level4_samples, level5_samples, level6_samples
+from harness.workloads.ordered_samples import assert_locks_are_held
 from harness.workloads.release_samples import assert_samples, connect, memcached, retry, write_sample
 
 pytestmark = pytest.mark.trefoil
@@ -90,6 +92,14 @@ def assert_level3(nodes, samples):
             level3_samples.assert_feed(node, part, issued)
 
 
+def assert_ordered(nodes, expected):
+    """The values that a default home or a primary wrote, and those of a write to several partitions."""
+    values = expected.get("ordered", {})
+    for node in nodes if values else []:
+        with connect(node) as client:
+            assert {key: client.get(key) for key in values} == values
+
+
 def assert_slot_appends(node, parts):
     """The old release's slot with INTO continues from its position, without a gap or a repeat."""
     keys = [key for part in parts for key in level3_samples.feed_keys(part, "first", "second")]
@@ -100,7 +110,7 @@ def assert_slot_appends(node, parts):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet, release, kind):
     expected = unpack_release(release, kind, fleet.folder)
     samples, level3 = expected["samples"], {} if release == "0.2.0" else expected["level3"]
@@ -120,8 +130,7 @@ def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet,
     level5_samples.assert_samples(nodes, level5)
     if level4 and kind == "multi-leader":
         level4_samples.assert_homes_count_on(nodes)
-    for key, value in expected.get("ordered", {}).items():
-        assert [node.ask("GET", key) for node in nodes] == [value.encode()] * len(nodes)
+    assert_ordered(nodes, expected)
     for node in nodes:
         retry(lambda node=node: assert_sessions_resume(node, expected["tokens"]))
 
@@ -144,7 +153,7 @@ def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet,
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, kind):
     """The last samples are only in the chain of log segments that follows the base backups."""
     expected = unpack_release(release, kind, fleet.folder)
@@ -160,13 +169,69 @@ def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, 
     level3_samples.assert_samples([node], expected["level3"])
     level4_samples.assert_samples([node], expected["level4"] if release >= "0.4.0" else [])
     level5_samples.assert_samples([node], expected["level5"] if release >= "0.5.0" else [])
+    assert_ordered([node], expected)
     if release >= "0.4.0" and kind == "multi-leader":
         first = fleet.start(folder=folder / "eu", restore_from=source[1], backup_key_file=keys, mode=kind, region="eu")
         second = fleet.start(first, folder / "us", region="us")
         level4_samples.assert_homes_count_on([first, second])
+        if release >= "0.6.0":
+            assert_locks_are_held(first, second, ["snapshot:ordered:lock", "log:ordered:lock"], "log:string")
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+def leader_among(nodes):
+    return until(lambda: next((node for node in nodes if node.info()["role"] == "master"), None), "a leader")
+
+
+@pytest.mark.parametrize("release", ["0.6.0"])
+def test_the_homes_and_policies_of_an_earlier_release_stay_in_force(fleet, release):
+    parts = unpack_release(release, "homes", fleet.folder)["parts"]
+    *_, eu, ap = nodes = settle(start_moved(fleet))
+    level6_samples.assert_samples(nodes, parts)
+    level6_samples.assert_rules(nodes)
+    level6_samples.assert_homes_continue(nodes, parts)
+    assert_locks_are_held(eu, ap, [f"{part}:lock" for part in parts], "log:session")
+
+    trefoil("region", "resume", "ap", "-p", eu.port)
+    level6_samples.assert_rules(nodes, level6_samples.RULES | {"evacuated:": ("ap", False)})
+    # The founding region altered only this policy, and a new region inherits it.
+    heir = fleet.start(eu, fleet.folder / "heir", region="sa")
+    until(lambda: pairs(heir.ask("KEYSPACE", "INFO"))["ack-level"] == "flushed", "the inherited policy")
+
+
+@pytest.mark.parametrize("location", ["backups", "backups-base"])
+@pytest.mark.parametrize("release", ["0.6.0"])
+def test_the_homes_of_an_earlier_release_are_restored(fleet, release, location):
+    """The archive has the rules in its log segments, and the other backup in its snapshot."""
+    parts, keys = unpack_release(release, "homes", fleet.folder)["parts"], fleet.folder / "backup.keys"
+    keys.write_text(FIXTURE_KEY)
+    source = {"restore_from": fleet.folder / location, "backup_key_file": keys}
+    backup("verify", "--from", source["restore_from"], "--backup-key-file", keys)
+    eu = fleet.start(folder=fleet.folder / "eu", mode="multi-leader", region="eu", **source)
+    nodes = settle([eu, *(fleet.start(eu, fleet.folder / name, region=name) for name in ("us", "ap"))])
+    level6_samples.assert_samples(nodes, parts)
+    level6_samples.assert_rules(nodes)
+    level6_samples.assert_homes_continue(nodes, parts)
+    assert_locks_are_held(eu, nodes[-1], [f"{part}:lock" for part in parts], "log:session")
+
+
+@pytest.mark.parametrize("release", ["0.6.0"])
+def test_a_forced_failover_of_an_earlier_release_stands_when_the_old_leader_returns(fleet, release):
+    samples = unpack_release(release, "imposed", fleet.folder)["samples"]
+    *peers, third = addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+    join = " ".join(addresses)
+    fleet.nodes.append(Witness(fleet.folder / "witness", {"peer": third, "join": join, "threads": 1}))
+    each = [{"folder": fleet.folder / f"node-{at}", "peer": peer} for at, peer in enumerate(peers)]
+    old, forced = nodes = fleet.start_together(*({**own, "join": join, "memcache": ANY_PORT} for own in each))
+    assert leader_among(nodes) is forced
+    caught_up(forced, old)
+    assert_samples(nodes, samples)
+    assert old.ask("EXISTS", "only-copy") == 0 and until(old.diverged, "the lost write")
+    # Altering `ack-level` left `acks` at its default, which follows the number of nodes.
+    policy = pairs(forced.ask("KEYSPACE", "INFO"))
+    assert [policy[name] for name in ("acks", "on-lost-acks", "ack-level")] == ["semi-sync:1", "degrade", "flushed"]
+
+
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
 def test_a_fenced_source_of_an_earlier_release_stays_closed_and_keeps_its_data(fleet, release):
     expected = unpack_release(release, "fenced", fleet.folder)
     node = fleet.start(folder=fleet.folder / "node-0", memcache=ANY_PORT)
@@ -178,8 +243,9 @@ def test_a_fenced_source_of_an_earlier_release_stays_closed_and_keeps_its_data(f
     level4_samples.assert_samples([node], list(expected["samples"]))
 
 
-@pytest.mark.parametrize(("release", "files"), [("0.4.0", 2), ("0.5.0", 3)], ids=["0.4.0", "0.5.0"])
-def test_a_repaired_directory_of_an_earlier_release_opens_whole_and_keeps_what_was_set_aside(fleet, release, files):
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
+def test_a_repaired_directory_of_an_earlier_release_opens_whole_and_keeps_what_was_set_aside(fleet, release):
+    files = 2 if release == "0.4.0" else 3
     expected, folder = unpack_release(release, "repaired", fleet.folder), fleet.folder / "node-0"
     set_aside = {path: path.read_bytes() for path in [*folder.glob("data/damaged*"), *folder.glob("data/*.cut")]}
     assert len(set_aside) == files and set(expected["samples"]) == {"snapshot", "both", "log"}

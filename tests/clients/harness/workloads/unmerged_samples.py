@@ -101,6 +101,9 @@ CASES = {
     "increx": Case("SET KEY 1", "INCREX KEY BYINT 2", "INCREX KEY BYINT 4 UBOUND 5", "GET KEY", {5: ["7"]}),
 }
 
+# From level 6, majority quorums order the connected side's writes, so the isolated side's count as the later ones.
+ORDERED = {"deleted-and-appended": [None], "hash": [["6", "first", None]]}
+
 
 def level_of(release: str) -> int:
     return int(release.split(".")[1])
@@ -139,7 +142,9 @@ def read_cases(node: Node, level: int, tag: str) -> dict[str, list[Any]]:
         return {key: [client.execute_command(*words) for words in each] for key, each in reads.items()}
 
 
-def merged_cases(level: int, tag: str) -> dict[str, list[Any]]:
+def merged_cases(level: int, tag: str, kind: str) -> dict[str, list[Any]]:
     """What `read_cases` must return after the merge."""
     cases = cases_of(level, tag).items()
-    return {key: case.merged[max(since for since in case.merged if since <= level)] for key, case in cases}
+    merged = {key: case.merged[max(since for since in case.merged if since <= level)] for key, case in cases}
+    ordered = ORDERED if kind == "leaderless" and level >= 6 else {}
+    return merged | {f"{tag}:{part}:{name}": replies for part in PARTS for name, replies in ordered.items()}
