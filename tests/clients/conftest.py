@@ -45,9 +45,6 @@ redis.Redis.__init__ = functools.partialmethod(redis.Redis.__init__, retry=None,
 # The limits of the container that runs the tests must not change the servers' settings or alerts.
 os.environ["TREFOIL_CGROUP_LIMITS"] = "no"
 
-# Every new redis-py client parses the package's metadata to find its version, which takes half of a connect.
-redis.utils.get_lib_version = functools.cache(redis.utils.get_lib_version)
-
 # Trefoil's options, as Valkey spells them.
 VALKEY_NAMES = {"fsync": "appendfsync", "threads": "io-threads", "password": "requirepass"}
 

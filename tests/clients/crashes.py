@@ -19,11 +19,9 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from harness import counts
-
 VARIABLE = "TEST_TREFOIL_CRASH_LOG"
 SCRUB_VARIABLE = "TEST_TREFOIL_SCRUB_INTERVAL"
-INHERITED = (VARIABLE, SCRUB_VARIABLE, counts.VARIABLE, counts.TEST_VARIABLE)
+INHERITED = (VARIABLE, SCRUB_VARIABLE)
 SCRUB_SECONDS = 5
 RUST_PANIC_STATUS = 101
 FATAL_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV, signal.SIGTRAP)
@@ -56,9 +54,6 @@ class WatchedProcess(subprocess.Popen):
         super().__init__(args, *more, **options)
         if runs_trefoil(self.words):
             _watched.add(self)
-            # Tests poll with tools, so the number of those depends on the machine's speed.
-            if not SERVING_COMMANDS.isdisjoint(self.words):
-                counts.record("servers", 1)
 
     def send_signal(self, number: int) -> None:
         if self.poll() is not None:

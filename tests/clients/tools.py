@@ -90,7 +90,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     global may_skip, is_first_tier
-    is_first_tier = config.getoption("--tier", None) == "first"
+    is_first_tier = config.getoption("--tier", None) == ["first"]
     may_skip = config.getoption("--skip-missing-tools")
     config.addinivalue_line("markers", "needs(*groups): uses these groups of tests/groups.toml")
 

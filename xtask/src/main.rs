@@ -6,7 +6,6 @@
 #![forbid(unsafe_code)]
 
 mod book;
-mod budget;
 mod dist;
 mod endurance;
 mod lab;
@@ -34,7 +33,7 @@ enum Task {
     ReleaseCheck(release_check::Options),
     /// Run the simulations and property tests with many more seeds
     Soak,
-    /// Check lengths, crate layering, features, words, dead files and the budget of the build
+    /// Check lengths, crate layering, features, words, dead files and the number of packages
     Tidy,
     /// Set up the servers and clients that tests and benchmarks compare with (target/peers)
     Peers(peers::Options),
@@ -56,8 +55,6 @@ enum Task {
     Chaos(lab::Arguments),
     /// Fail the leader repeatedly and measure how long writes are unavailable
     Failover(lab::Arguments),
-    /// Partition two regions under load, heal the partition and account for every write
-    Drill(lab::Arguments),
     /// Run a long mixed workload and check that memory, disk and descriptors stay bounded
     Endurance(lab::Arguments),
 }
@@ -78,7 +75,6 @@ fn main() -> ExitCode {
         | Task::Quorums(_)
         | Task::Gossip(_)
         | Task::Chaos(_)
-        | Task::Failover(_)
-        | Task::Drill(_) => lab::take_over(),
+        | Task::Failover(_) => lab::take_over(),
     })
 }

@@ -68,9 +68,7 @@ fn sweep(options_for: impl Fn(&str) -> Options) -> Result<()> {
         let shown = format!("cargo xtask sim {}", arguments.join(" "));
         heading(&shown);
         let mut sweep = Command::new(&simulator);
-        // The steps of new seeds vary from day to day, so the budget leaves them out.
-        sweep.args(arguments).env_remove(crate::budget::COUNTS_VARIABLE);
-        if !sweep.current_dir(workspace::root()).status()?.success() {
+        if !sweep.args(arguments).current_dir(workspace::root()).status()?.success() {
             failed.push(shown);
         }
     }

@@ -6,7 +6,7 @@
 
 mod changes;
 mod clients;
-mod counts;
+mod costs;
 mod not_run;
 mod prerequisites;
 mod rust;
@@ -15,7 +15,7 @@ mod steps;
 mod tally;
 mod tiers;
 
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, bail, ensure};
 use clap::{ValueEnum as _, value_parser};
@@ -24,6 +24,7 @@ use crate::profile::Profile;
 use crate::terminal::{heading, table, warn};
 use changes::Changes;
 pub(crate) use clients::pytest;
+use costs::Costs;
 use schedule::Outcome;
 use steps::Step;
 use tally::Tally;
@@ -63,8 +64,8 @@ pub(crate) struct Options {
     #[arg(long, value_enum, default_value = "trefoil")]
     against: clients::Against,
     /// The scheduler's choice for the process of one step
-    #[arg(long, hide = true)]
-    part: Option<Part>,
+    #[arg(long, hide = true, value_delimiter = ',')]
+    scheduled: Vec<Part>,
 }
 
 impl Options {
@@ -72,8 +73,16 @@ impl Options {
         self.all || std::env::var_os("CI").is_some_and(|value| !value.is_empty())
     }
 
+    /// Whether this is the process of one step, which the scheduler has started.
+    fn is_scheduled(&self) -> bool {
+        !self.scheduled.is_empty()
+    }
+
     /// The parts to run, in order.
     fn parts(&self, day: u64) -> Vec<Part> {
+        if self.is_scheduled() {
+            return self.scheduled.clone();
+        }
         let is_default = self.tier.is_empty() && self.slice.is_empty();
         let is_wide = self.all || (!self.only.is_empty() && self.since.is_none());
         let first = is_default || self.tier.contains(&1);
@@ -91,41 +100,79 @@ impl Options {
     }
 }
 
-/// One part of a run.
+/// The parts whose steps run together: the first tier, the changes, or all of the later tiers.
 struct Run<'r> {
-    part: Part,
+    parts: &'r [Part],
     options: &'r Options,
     changes: &'r Changes,
 }
 
 impl Run<'_> {
-    /// The part's steps, whether or not the options include them.
+    /// The steps of its parts, whether or not the options include them.
     fn steps(&self) -> impl Iterator<Item = Step> {
-        Step::value_variants().iter().copied().filter(|step| step.is_in(self.part))
+        Step::value_variants().iter().copied().filter(|step| self.has_step(*step))
     }
+
+    fn has_step(&self, step: Step) -> bool {
+        self.parts.iter().any(|part| step.is_in(*part))
+    }
+
+    fn has(&self, part: Part) -> bool {
+        self.parts.contains(&part)
+    }
+
+    /// The build of the server, which all its parts share.
+    fn profile(&self) -> Profile {
+        self.parts[0].profile()
+    }
+
+    /// The names of its parts, with commas between them.
+    fn name(&self) -> String {
+        names(self.parts)
+    }
+
+    /// The folder of its logs, from the repository's root.
+    fn logs(&self) -> String {
+        format!("target/test-logs/{}", self.name().replace(',', "+"))
+    }
+
+    /// The flags that select it.
+    fn flags(&self) -> String {
+        match &self.options.since {
+            Some(since) if self.has(Part::Changed) => format!("--since {since}"),
+            _ => Vec::from_iter(self.parts.iter().map(|part| part.flags())).join(" "),
+        }
+    }
+}
+
+/// Divides parts into those of each [`Run`].
+fn batches(parts: &[Part]) -> impl Iterator<Item = &[Part]> {
+    parts.chunk_by(|a, b| a.profile() == Profile::Checked && b.profile() == Profile::Checked)
 }
 
 /// Runs the chosen tiers until one fails. A single step runs in this process and prints its output
 /// as it comes.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let changes = &options.since.as_deref().map(Changes::since).transpose()?.unwrap_or_default();
-    let parts = options.part.map_or_else(|| options.parts(tiers::commit_day()), |part| vec![part]);
-    let mut runs = Vec::from_iter(parts.iter().map(|&part| Run { part, options, changes }));
+    let parts = options.parts(tiers::commit_day());
+    let mut runs = Vec::from_iter(batches(&parts).map(|parts| Run { parts, options, changes }));
     runs.retain(|run| run.steps().any(|step| options.includes(step)));
     ensure!(!runs.is_empty(), "these tiers have no such step; choose another with --tier");
     if let [step] = options.only[..] {
         for run in &runs {
-            heading(&format!("{step} ({}): {}", run.part, step.summary()));
-            step.run(run)?.inspect(|tally| println!("{step}: {tally}"));
+            heading(&format!("{step} ({}): {}", run.name(), step.summary()));
+            let result = step.run(run);
+            costs::record_step(step)?;
+            result?.inspect(|tally| println!("{step}: {tally}"));
         }
         // The scheduler reads a step's counts from its last line.
-        if options.part.is_some() || !step.is_in(Part::Slice(1)) {
+        if options.is_scheduled() || !step.is_in(Part::Slice(1)) {
             return Ok(());
         }
     } else {
         let mut tally = Tally::default();
         for run in &runs {
-            tally = tally.and(&run_part(run)?);
+            tally = tally.and(&run_steps(run)?);
         }
         println!("\ntotal: {tally}");
     }
@@ -133,14 +180,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn run_part(run: &Run<'_>) -> Result<Tally> {
+fn run_steps(run: &Run<'_>) -> Result<Tally> {
     let (chosen, left_out): (Vec<Step>, Vec<Step>) =
         run.steps().partition(|step| run.options.includes(*step));
-    heading(&format!("{}: {}", run.part, names(chosen.iter().copied())));
+    heading(&format!("{}: {}", run.name(), names(&chosen)));
     let start = Instant::now();
-    let (outcomes, counted) = schedule::run(&chosen, run, start)?;
-    let budget = counts::check(run.part, &counted);
-    print_timings(&outcomes, start);
+    let (outcomes, costs) = schedule::run(&chosen, run, start)?;
+    costs.print_costliest_tests();
+    print_timings(&outcomes, &costs, start);
     warn_about("as asked", left_out);
     let has_run = |step: &Step| outcomes.iter().any(|outcome| outcome.step == *step);
     warn_about("after a failure", chosen.into_iter().filter(|step| !has_run(step)));
@@ -156,12 +203,11 @@ fn run_part(run: &Run<'_>) -> Result<Tally> {
     }
     let failed = names(outcomes.iter().filter(|it| !it.passed).map(|it| it.step));
     if !failed.is_empty() {
-        print!("{}", failure_excerpts(&outcomes, run.part));
-        let since = run.options.since.as_ref().filter(|_| run.part == Part::Changed);
-        let flags = since.map_or(run.part.flags(), |since| format!("--since {since}"));
+        print!("{}", failure_excerpts(&outcomes, &run.logs()));
+        let flags = run.flags();
         bail!("failed: {failed}; to repeat, run `cargo xtask test {flags} --only {failed}`");
     }
-    budget.map(|()| sum)
+    Ok(sum)
 }
 
 /// Says which tests a run of these parts has left out, and how to run them.
@@ -221,8 +267,8 @@ pub(crate) fn soak() -> Result<()> {
     Ok(())
 }
 
-fn names(steps: impl IntoIterator<Item = Step>) -> String {
-    steps.into_iter().map(|step| step.to_string()).collect::<Vec<_>>().join(",")
+fn names(items: impl IntoIterator<Item: ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }
 
 fn warn_about(reason: &str, left_out: impl IntoIterator<Item = Step>) {
@@ -232,33 +278,33 @@ fn warn_about(reason: &str, left_out: impl IntoIterator<Item = Step>) {
     }
 }
 
-fn print_timings(outcomes: &[Outcome], start: Instant) {
-    let mut table = table(["step", "started at", "seconds", "result"]);
+fn print_timings(outcomes: &[Outcome], costs: &Costs, start: Instant) {
+    let seconds = |time: Duration| time.as_secs().to_string();
+    let mut table = table(["step", "started at", "seconds", "CPU seconds", "result"]);
     for Outcome { step, started, took, passed, .. } in outcomes {
-        let [started, took] = [started, took].map(|time| time.as_secs().to_string());
+        let [started, took, cpu] = [*started, *took, costs.of_step(*step)].map(seconds);
         let result = if *passed { "ok" } else { "FAILED" };
-        table.add_row([step.to_string(), started, took, result.to_owned()]);
+        table.add_row([step.to_string(), started, took, cpu, result.to_owned()]);
     }
-    table.add_row(["all", "", &start.elapsed().as_secs().to_string(), ""]);
+    let cpu = outcomes.iter().map(|outcome| costs.of_step(outcome.step)).sum();
+    table.add_row(["all", "", &seconds(start.elapsed()), &seconds(cpu), ""]);
     println!("\n{table}");
 }
 
 /// The end of each failed step's output, which the output of later steps has buried.
-fn failure_excerpts(outcomes: &[Outcome], part: Part) -> String {
+fn failure_excerpts(outcomes: &[Outcome], logs: &str) -> String {
     let failed: Vec<&Outcome> = outcomes.iter().filter(|it| !it.passed).collect();
     let excerpt = |Outcome { step, output, .. }: &Outcome| {
         let limit = EXCERPT_LINES.min(EXCERPT_LINES_TOTAL / failed.len());
         let lines: Vec<&str> = output.lines().collect();
         let last = lines[lines.len().saturating_sub(limit)..].join("\n");
-        format!("\n--- the end of target/test-logs/{part}/{step}.log ---\n{last}\n")
+        format!("\n--- the end of {logs}/{step}.log ---\n{last}\n")
     };
     failed.iter().copied().map(excerpt).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn outcome(step: Step, passed: bool, lines: usize) -> Outcome {
@@ -296,6 +342,13 @@ mod tests {
     }
 
     #[test]
+    fn only_the_later_tiers_run_together() {
+        let parts = parts("--tier 1,2 --since main --slice 1,3").unwrap();
+        let runs = Vec::from_iter(batches(&parts).map(names));
+        assert_eq!(runs, ["first", "changed", "second,slice-1,slice-3"]);
+    }
+
+    #[test]
     fn a_run_names_the_command_for_each_tier_that_it_left_out() {
         let text = left_out(&[Part::First, Part::Slice(2)]).concat();
         assert!(text.contains("test --tier 2") && text.contains("test --slice 1,3,4,5"), "{text}");
@@ -310,7 +363,7 @@ mod tests {
                 outcome(Step::Clients, true, 100),
                 outcome(Step::Book, false, 2),
             ],
-            Part::Second,
+            "logs",
         );
         assert!(text.contains("chaos.log ---\nchaos 41\n") && text.contains("chaos 100\n"));
         assert!(text.ends_with("book.log ---\nbook 1\nbook 2\n") && !text.contains("clients"));
@@ -319,7 +372,7 @@ mod tests {
     #[test]
     fn many_failed_steps_share_the_lines() {
         let steps = [Step::Clients, Step::Realtime, Step::Chaos, Step::Test, Step::Book];
-        let text = failure_excerpts(&steps.map(|step| outcome(step, false, 100)), Part::Second);
+        let text = failure_excerpts(&steps.map(|step| outcome(step, false, 100)), "logs");
         assert_eq!(text.lines().count(), EXCERPT_LINES_TOTAL + 2 * steps.len());
         assert!(steps.iter().all(|step| text.contains(&format!("{step} 100\n"))));
     }

@@ -1,4 +1,4 @@
-"""A pytest plugin that assigns each client test to its tier by tests/tiers.toml, and selects one with `--tier`.
+"""A pytest plugin that assigns each client test to its tier by tests/tiers.toml, and selects some with `--tier`.
 
 The tests of the first tier get the marker `core`, and those of the third `slow`.
 """
@@ -50,17 +50,23 @@ def unmatched(entries: Iterable[str], tests: list[str]) -> list[str]:
     return [entry for entry in entries if not any(matches(entry, test) for test in tests)]
 
 
+def parse_tiers(text: str) -> list[str]:
+    if unknown := set(text.split(",")) - set(TABLE):
+        raise pytest.UsageError(f"tests/tiers.toml has no part called {', '.join(sorted(unknown))}")
+    return text.split(",")
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=sorted({*TABLE, DEFAULT}), help="run only this part of tests/tiers.toml")
+    parser.addoption("--tier", type=parse_tiers, metavar="PART,...", help="run only these parts of tests/tiers.toml")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Every worker imports every file that is collected, so the smaller tiers collect only their own."""
-    tier = config.getoption("--tier")
-    own = {Path(file_of(entry)).name for entry, of in ENTRIES.items() if of == tier}
-    if tier not in (None, DEFAULT) and collection_path.is_file() and collection_path.name not in own:
-        return True
-    return None
+    wanted = config.getoption("--tier") or [DEFAULT]
+    if DEFAULT in wanted or not collection_path.is_file():
+        return None
+    own = {Path(file_of(entry)).name for entry, tier in ENTRIES.items() if tier in wanted}
+    return None if collection_path.name in own else True
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -79,6 +85,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
                 raise pytest.UsageError(f"{item.nodeid} needs an idle machine: move it out of the first tier")
             if tier != DEFAULT:
                 item.add_marker("core" if tier == "first" else "slow")
-            (selected if wanted in (None, tier) else others).append(item)
+            (selected if not wanted or tier in wanted else others).append(item)
     config.hook.pytest_deselected(items=others)
     items[:] = selected

@@ -59,3 +59,4 @@ def test_each_collected_test_is_selected_by_exactly_one_tier():
 
     selections = [collect(f"--tier={tier}") for tier in tiers.TABLE]
     assert all(selections) and sorted(sum(selections, [])) == sorted(collect())
+    assert sorted(collect(f"--tier={','.join(tiers.TABLE)}")) == sorted(sum(selections, []))

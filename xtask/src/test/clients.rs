@@ -46,13 +46,13 @@ pub(super) fn pytest_for(options: &Options) -> Result<Command> {
 
 /// Builds the programs that the tests start, and returns the variables that name them.
 pub(super) fn build(run: &Run<'_>) -> Result<Vec<(&'static str, std::ffi::OsString)>> {
-    let profile = run.part.profile();
+    let profile = run.profile();
     let (kind, server) = match run.options.against {
         Against::Trefoil => ("trefoil", profile.build("trefoil")?),
         Against::Valkey => ("valkey", peers::valkey_server()?),
     };
     let mut variables = vec![("SERVER_KIND", kind.into()), ("SERVER_UNDER_TEST", server.into())];
-    if run.part != Part::First {
+    if !run.has(Part::First) {
         variables.push(("HISTORY_CHECKER", profile.build("trefoil-sim")?.into()));
     }
     Ok(variables)
@@ -60,7 +60,7 @@ pub(super) fn build(run: &Run<'_>) -> Result<Vec<(&'static str, std::ffi::OsStri
 
 /// Tests with the marker `timing` get a second pass with less load, even if the first one fails.
 pub(super) fn run(run: &Run<'_>) -> Result<Tally> {
-    if run.part == Part::Changed && run.changes.client_tests.is_empty() {
+    if run.has(Part::Changed) && run.changes.client_tests.is_empty() {
         return Ok(Tally::default());
     }
     if run.options.against == Against::Valkey {
@@ -72,16 +72,16 @@ pub(super) fn run(run: &Run<'_>) -> Result<Tally> {
         let workers = (cores * workers_per_core).min(WORKERS_MAX);
         let mut command = pytest_for(run.options)?;
         command.args(["-m", markers, "-n", &workers.to_string(), "--dist", "loadfile"]);
-        match run.part {
-            Part::Changed => command.arg("--tier=second").args(&run.changes.client_tests),
-            part => command.arg(format!("--tier={part}")).arg("tests/clients"),
+        match run.parts {
+            [Part::Changed] => command.arg("--tier=second").args(&run.changes.client_tests),
+            _ => command.arg(format!("--tier={}", run.name())).arg("tests/clients"),
         };
         tally::run_pytest_if_any(command.envs(variables.clone()))
     };
     let passes = [("not timing", WORKERS_PER_CORE), ("timing", 1)];
     // The first tier has no test that is sensitive to load: tiers.py checks that.
-    let count = if run.part == Part::First { 1 } else { passes.len() };
+    let count = if run.has(Part::First) { 1 } else { passes.len() };
     let tally = Tally::sum(passes.into_iter().take(count).map(pass))?;
-    ensure!(tally.total() > 0 || run.part == Part::Changed, "pytest ran no test");
+    ensure!(tally.total() > 0 || run.has(Part::Changed), "pytest ran no test");
     Ok(tally)
 }

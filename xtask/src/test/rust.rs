@@ -13,7 +13,7 @@ use super::not_run::can_run;
 use super::steps::Step;
 use super::tally::{self, Tally};
 use super::tiers::{Part, RustTiers};
-use super::{Run, counts};
+use super::{Run, costs};
 use crate::peers::Group;
 use crate::profile::{Profile, REPORT_ARTIFACTS, artifacts};
 use crate::workspace::output_of;
@@ -92,13 +92,12 @@ impl Executable {
 
     fn run(&self, tests: &[String], run: &Run<'_>) -> Result<Tally> {
         let (name, started, mut command) = (self.crate_name(), Instant::now(), self.command());
+        let cpu = costs::cpu_time()?;
         println!("\n{name}: {}", self.path.file_name().unwrap_or_default().display());
-        command.envs((run.part == Part::First).then_some(("PROPTEST_CASES", FIRST_TIER_CASES)));
+        command.envs(run.has(Part::First).then_some(("PROPTEST_CASES", FIRST_TIER_CASES)));
         let tally = tally::run_cargo_test(command.arg("--exact").args(tests), name)?;
         ensure!(tally.total() == tests.len() as u64, "{name} has {} tests: {tally}", tests.len());
-        counts::record("rust-tests", name, tally.total())?;
-        let took_ms = started.elapsed().as_millis() as u64;
-        counts::record("wall-ms", &format!("the Rust tests of {name}"), took_ms)?;
+        costs::record_test(&format!("the Rust tests of {name}"), started.elapsed(), cpu)?;
         tally.check_ignored(run.options.requires_all())
     }
 }
@@ -122,45 +121,47 @@ fn build_with(profile: Profile, selection: &[String], targets: &str) -> Result<V
     Ok(executables)
 }
 
-/// Builds the executables that hold a part's tests.
+/// Builds the executables that hold a run's tests.
 pub(super) fn build(run: &Run<'_>) -> Result<Vec<Executable>> {
     let tiers = RustTiers::load()?;
-    let mut crates = match run.part {
-        Part::Second => return build_with(Profile::Checked, &["--workspace".into()], "--tests"),
-        Part::Changed => Vec::from_iter(run.changes.crates.iter().map(String::as_str)),
-        part => tiers.entries(part).filter_map(|entry| entry.split("::").next()).collect(),
+    let mut crates = match run.parts {
+        [Part::Second, ..] => {
+            return build_with(Profile::Checked, &["--workspace".into()], "--tests");
+        }
+        [Part::Changed] => Vec::from_iter(run.changes.crates.iter().map(String::as_str)),
+        parts => tiers.entries(parts).filter_map(|entry| entry.split("::").next()).collect(),
     };
     crates.sort_unstable();
     crates.dedup();
     // The first tier has only scripts of the simulator, which are in its library.
-    let is_special = |name: &&str| match run.part {
-        Part::First => *name == "sim",
+    let is_special = |name: &&str| match run.parts {
+        [Part::First] => *name == "sim",
         _ => OPTIMIZED_CRATES.contains(name),
     };
     let (special, others): (Vec<_>, Vec<_>) = crates.into_iter().partition(is_special);
     let [special, others] =
         [special, others].map(|it| Vec::from_iter(it.into_iter().map(package_flag)));
-    let mut executables = build_with(run.part.profile(), &others, "--tests")?;
-    executables.extend(match run.part {
-        Part::First => build_with(Profile::Dev, &special, "--lib")?,
+    let mut executables = build_with(run.profile(), &others, "--tests")?;
+    executables.extend(match run.parts {
+        [Part::First] => build_with(Profile::Dev, &special, "--lib")?,
         _ => build_with(Profile::Checked, &special, "--tests")?,
     });
     Ok(executables)
 }
 
-/// Runs a part's tests of one kind. A failure does not stop the other executables.
+/// Runs the tests of one kind. A failure does not stop the other executables.
 pub(super) fn run(run: &Run<'_>, kind: Kind) -> Result<Tally> {
     let (tiers, mut selections, mut all) = (RustTiers::load()?, Vec::new(), Vec::new());
     for executable in build(run)? {
         let mut tests = executable.tests()?;
         all.extend(tests.iter().map(|test| executable.qualify(test)));
-        tests.retain(|test| match (run.part, tiers.part_of(&executable.qualify(test))) {
+        tests.retain(|test| match (run.parts[0], tiers.part_of(&executable.qualify(test))) {
             (Part::Second | Part::Changed, Part::First | Part::Second) => true,
-            (part, own) => part == own,
+            (_, own) => run.has(own),
         });
         let is_realtime = REALTIME_CRATES.contains(&executable.crate_name());
         ensure!(
-            !is_realtime || tests.is_empty() || Step::Realtime.is_in(run.part),
+            !is_realtime || tests.is_empty() || run.has_step(Step::Realtime),
             "the tests of {} use real timers, so they must stay in the second tier",
             executable.crate_name()
         );
@@ -168,7 +169,7 @@ pub(super) fn run(run: &Run<'_>, kind: Kind) -> Result<Tally> {
             selections.push((executable, tests));
         }
     }
-    tiers.check_entries(run.part, &all)?;
+    tiers.check_entries(run.parts, &all)?;
     let mut results = Vec::new();
     for (executable, mut tests) in selections {
         if let Some(test) = tests.extract_if(.., |test| test.starts_with(NAMESPACE_TEST)).last() {

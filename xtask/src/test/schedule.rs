@@ -13,8 +13,8 @@ use anyhow::{Context, Result};
 
 use super::Run;
 use super::clients::Against;
+use super::costs::{self, Costs};
 use super::steps::Step;
-use crate::budget::COUNTS_VARIABLE;
 use crate::workspace;
 
 /// Steps that run one after another. A failure ends the lane, except in the last stage, whose
@@ -40,8 +40,8 @@ const STAGES: &[&[Lane]] = &[
 /// Steps that use no real timers, and so run at the lowest priority.
 const BACKGROUND: [Step; 3] = [Step::Test, Step::Shuttle, Step::Sweep];
 
-/// The file beside the logs to which the steps append their counts.
-const COUNTS: &str = "counts.tsv";
+/// The file beside the logs to which the steps append their costs.
+const COSTS: &str = "costs.tsv";
 
 /// The result of one step.
 pub(super) struct Outcome {
@@ -53,17 +53,13 @@ pub(super) struct Outcome {
     pub(super) output: String,
 }
 
-/// Runs the chosen steps. Returns the outcomes of those that were started, and their counts.
-pub(super) fn run(
-    chosen: &[Step],
-    run: &Run<'_>,
-    start: Instant,
-) -> Result<(Vec<Outcome>, String)> {
-    let logs = workspace::root().join(format!("target/test-logs/{}", run.part));
+/// Runs the chosen steps. Returns the outcomes of those that were started, and their costs.
+pub(super) fn run(chosen: &[Step], run: &Run<'_>, start: Instant) -> Result<(Vec<Outcome>, Costs)> {
+    let logs = workspace::root().join(run.logs());
     fs::create_dir_all(&logs)?;
-    File::create(logs.join(COUNTS))?;
+    File::create(logs.join(COSTS))?;
     let outcomes = run_stages(chosen, |step| run_step(step, run, &logs, start))?;
-    Ok((outcomes, fs::read_to_string(logs.join(COUNTS))?))
+    Ok((outcomes, Costs::parse(&fs::read_to_string(logs.join(COSTS))?)?))
 }
 
 fn run_stages(
@@ -96,18 +92,18 @@ fn run_stages(
 }
 
 fn run_step(step: Step, run: &Run<'_>, logs: &Path, start: Instant) -> Result<Outcome> {
-    let Run { part, options, .. } = run;
+    let options = run.options;
     let (name, started) = (step.to_string(), start.elapsed());
     let path = logs.join(format!("{name}.log"));
     let log = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
-    println!("started {name}; its output goes to target/test-logs/{part}/{name}.log");
+    println!("started {name}; its output goes to {}/{name}.log", run.logs());
     let mut command = Command::new("nice");
     command.args(["-n", if BACKGROUND.contains(&step) { "19" } else { "0" }]);
     // The build replaces target/debug/xtask, but this link still leads to the running program.
     command.arg(format!("/proc/{}/exe", process::id())).args(["test", "--only", &name]);
-    command.arg(format!("--part={part}")).args(options.all.then_some("--all"));
+    command.arg(format!("--scheduled={}", run.name())).args(options.all.then_some("--all"));
     command.args(options.since.iter().map(|revision| format!("--since={revision}")));
-    command.env(COUNTS_VARIABLE, logs.join(COUNTS));
+    command.env(costs::VARIABLE, logs.join(COSTS));
     command.args((options.against == Against::Valkey).then_some("--against=valkey"));
     command.stdout(log.try_clone()?).stderr(log);
     let passed = command.status().context("cannot start `nice`")?.success();

@@ -10,7 +10,7 @@ use super::not_run::can_run;
 use super::rust::{self, Kind};
 use super::tally::{self, Tally};
 use super::tiers::{self, Part};
-use super::{Options, Run, clients, counts, prerequisites};
+use super::{Options, Run, clients, prerequisites};
 use crate::peers::Group;
 use crate::profile::Profile;
 use crate::workspace::{self, cargo};
@@ -94,7 +94,7 @@ impl Step {
     pub(super) fn run(self, run: &Run<'_>) -> Result<Option<Tally>> {
         let options = run.options;
         match self {
-            Step::Peers if run.part == Part::First => {
+            Step::Peers if run.has(Part::First) => {
                 prerequisites::check()?;
                 peers::install_python_packages()?;
             }
@@ -175,22 +175,19 @@ fn lint(options: &Options) -> Result<()> {
 
 /// Builds all that the later steps run, so that no compiler disturbs a test.
 fn build(run: &Run<'_>) -> Result<()> {
-    if run.part == Part::First {
-        counts::check_library_sizes()?;
-    }
     rust::build(run)?;
     clients::build(run)?;
-    if Step::Chaos.is_in(run.part) {
+    if run.has_step(Step::Chaos) {
         Profile::Checked.build("trefoil-lab")?;
     }
-    if Step::Shuttle.is_in(run.part) {
+    if run.has_step(Step::Shuttle) {
         rust::build_shuttle()?;
     }
     Ok(())
 }
 
 fn chaos(run: &Run<'_>) -> Result<()> {
-    let clusters = chaos_runs(run.part);
+    let clusters = Vec::from_iter(run.parts.iter().copied().flat_map(chaos_runs));
     if !can_run(&Group::named("faketime")?, clusters.len(), run.options)? {
         return Ok(());
     }

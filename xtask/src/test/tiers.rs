@@ -17,7 +17,7 @@ pub(super) const FILE: &str = "tests/tiers.toml";
 pub(super) const SLICES: u8 = 5;
 const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
-/// A part of the suite that is built, run and counted together.
+/// A part of the suite that can be chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Part {
     First,
@@ -112,14 +112,14 @@ impl RustTiers {
         matching.max_by_key(|(entry, _)| entry.len()).map_or(Part::Second, |(_, part)| *part)
     }
 
-    /// The entries of a part.
-    pub(super) fn entries(&self, part: Part) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(_, of)| *of == part).map(|(entry, _)| entry.as_str())
+    /// The entries of these parts.
+    pub(super) fn entries(&self, parts: &[Part]) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|(_, of)| parts.contains(of)).map(|(entry, _)| entry.as_str())
     }
 
-    /// Fails if an entry of this part matches none of these tests, as after a rename.
-    pub(super) fn check_entries(&self, part: Part, tests: &[String]) -> Result<()> {
-        match self.entries(part).find(|entry| !tests.iter().any(|test| matches(entry, test))) {
+    /// Fails if an entry of these parts matches none of these tests, as after a rename.
+    pub(super) fn check_entries(&self, parts: &[Part], tests: &[String]) -> Result<()> {
+        match self.entries(parts).find(|entry| !tests.iter().any(|test| matches(entry, test))) {
             Some(entry) => bail!("`{entry}` in {FILE} matches no test"),
             None => Ok(()),
         }
@@ -148,8 +148,8 @@ mod tests {
     #[test]
     fn an_entry_needs_a_test_and_one_tier_that_runs() {
         let (tiers, tests) = (RustTiers::parse(SAMPLE).unwrap(), ["log::a::c".to_owned()]);
-        assert!(tiers.check_entries(Part::Second, &tests).is_ok());
-        assert!(tiers.check_entries(Part::Slice(2), &tests).is_err());
+        assert!(tiers.check_entries(&[Part::Second], &tests).is_ok());
+        assert!(tiers.check_entries(&[Part::Slice(2)], &tests).is_err());
         assert!(RustTiers::parse("first.rust = ['a']\nslice-1.rust = ['a']").is_err());
         assert!(RustTiers::parse(&format!("slice-{}.rust = ['a']", SLICES + 1)).is_err());
     }

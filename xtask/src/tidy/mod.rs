@@ -11,12 +11,12 @@ mod layers;
 mod lengths;
 mod mask;
 mod merging;
+mod packages;
 mod platform;
 mod profiles;
 mod python_imports;
 mod source;
 mod threads;
-mod weight;
 mod words;
 
 use std::fmt;
@@ -57,6 +57,7 @@ pub(crate) fn run() -> Result<()> {
     let manifest = std::fs::read_to_string(root.join("Cargo.toml"))?;
     violations.extend(profiles::check(&manifest)?);
     violations.extend(python_imports::check(&root)?);
+    violations.extend(packages::check()?);
     violations.extend(check(&sources));
     violations.sort();
 
@@ -70,7 +71,7 @@ pub(crate) fn run() -> Result<()> {
         bail!("tidy: {} violations (xtask/src/tidy explains the rules)", violations.len());
     }
     println!("tidy: {} files, no violations", sources.len());
-    weight::check(&sources)
+    Ok(())
 }
 
 fn check(sources: &[Source]) -> Vec<Violation> {

@@ -23,7 +23,6 @@ mod peer_links;
 mod process;
 mod proxy;
 mod proxy_link;
-mod step_counter;
 mod threads;
 mod timekeeper;
 mod trace;
@@ -51,7 +50,6 @@ pub(crate) use network::{Host, LATENCY, Network, OUTSIDE};
 use process::Booting;
 pub(crate) use process::Exit;
 use proxy::ProxyHost;
-use step_counter::StepCounter;
 use threads::Schedule;
 pub(crate) use threads::Thread;
 use trace::Trace;
@@ -89,7 +87,6 @@ pub(crate) struct World {
     pub(crate) coverage: Coverage,
     directory: Directory,
     happened: VecDeque<Happening>,
-    steps: StepCounter,
 }
 
 impl World {
@@ -107,7 +104,6 @@ impl World {
             coverage: Coverage::default(),
             directory: Directory::default(),
             happened: VecDeque::new(),
-            steps: StepCounter::default(),
         }
     }
 
@@ -145,7 +141,6 @@ impl World {
             if deadline <= self.now {
                 return Happening::Timeout;
             } else if network_at > thread_at {
-                self.steps.count();
                 self.run(host, thread);
             } else if let Some((host, arrival)) = self.network.advance() {
                 self.on_arrival(host, arrival);
