@@ -377,7 +377,9 @@ fn install_native_clients() -> Result<()> {
 }
 
 fn pip(options: &[&str], pins: &Path) -> Result<()> {
-    let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
+    // The tests keep their bytecode elsewhere, and import a small part of the modules.
+    let install =
+        ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"];
     workspace::run(Command::new(python()?).args(install).args(options).arg(pins))
 }
 

@@ -1,9 +1,9 @@
 //! The two builds that the tests use, and the executables that a cargo command produces.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::workspace::{self, output_of};
@@ -31,6 +31,15 @@ impl Profile {
     /// Builds the executable of a package, and returns its path.
     pub(crate) fn build(self, package: &str) -> Result<PathBuf> {
         Ok(executables(self.cargo("build").args(["-p", package, "--bins"]))?.remove(0))
+    }
+
+    /// The folder of its executables. Unlike a build, this does not wait for cargo's lock.
+    pub(crate) fn folder(self) -> Result<PathBuf> {
+        let metadata = output_of(self.cargo("metadata").args(["--no-deps", "--format-version=1"]))?;
+        let metadata: Value = serde_json::from_str(&metadata)?;
+        let target =
+            metadata["target_directory"].as_str().context("cargo names no target folder")?;
+        Ok(Path::new(target).join("debug"))
     }
 }
 

@@ -96,7 +96,9 @@ impl Options {
     }
 
     fn includes(&self, step: Step) -> bool {
-        !self.skip.contains(&step) && (self.only.is_empty() || self.only.contains(&step))
+        let is_needed = step == Step::Server && self.only.contains(&Step::Clients);
+        let is_chosen = self.only.is_empty() || self.only.contains(&step) || is_needed;
+        is_chosen && !self.skip.contains(&step)
     }
 }
 

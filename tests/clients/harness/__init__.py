@@ -10,7 +10,7 @@
 | `features` | Fixtures and helpers of one feature, such as backups or the changes feed |
 | `manual` | Reads the manual, and runs its examples |
 | `alerts`, `matrix`, `procedures` | The tables of scenarios for alerts, applications and operator procedures |
-| `tiers`, `costs` | pytest plugins for `cargo xtask test` |
+| `tiers`, `costs`, `in_memory` | pytest plugins for `cargo xtask test` |
 
 The basic fixtures are beside this package, in conftest.py and clusters.py. Each pytest.ini loads the package with
 `-p harness`, so that pytest rewrites its assertions.

@@ -22,7 +22,7 @@ __all__ = ["node", "replicas"]
 
 pytestmark = pytest.mark.trefoil
 
-# `cargo xtask test --tier 2 --only build` makes the default.
+# `cargo xtask test --tier 2 --only server` makes the default.
 CHECKER = os.environ.get("HISTORY_CHECKER", ROOT / "target/checked/debug/trefoil-sim")
 CLAIM = "if redis.call('get', KEYS[1]) then return false end return redis.call('set', KEYS[1], 1)"
 

@@ -1,5 +1,6 @@
 //! Runs the client tests of a tier with pytest. tests/clients/harness/tiers.py selects them.
 
+use std::ffi::OsString;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -44,18 +45,28 @@ pub(super) fn pytest_for(options: &Options) -> Result<Command> {
     Ok(command)
 }
 
-/// Builds the programs that the tests start, and returns the variables that name them.
-pub(super) fn build(run: &Run<'_>) -> Result<Vec<(&'static str, std::ffi::OsString)>> {
-    let profile = run.profile();
+/// Builds the server, and the simulator, with which the later tiers check histories.
+pub(super) fn build(run: &Run<'_>) -> Result<()> {
+    let mut build = run.profile().cargo("build");
+    build.args((!run.has(Part::First)).then_some("--package=trefoil-sim"));
+    match run.options.against {
+        Against::Trefoil => workspace::run(build.arg("--package=trefoil")),
+        Against::Valkey => Ok(()),
+    }
+}
+
+/// The variables that name the programs that the tests start.
+fn programs(run: &Run<'_>) -> Result<[(&'static str, OsString); 3]> {
+    let folder = run.profile().folder()?;
     let (kind, server) = match run.options.against {
-        Against::Trefoil => ("trefoil", profile.build("trefoil")?),
+        Against::Trefoil => ("trefoil", folder.join("trefoil")),
         Against::Valkey => ("valkey", peers::valkey_server()?),
     };
-    let mut variables = vec![("SERVER_KIND", kind.into()), ("SERVER_UNDER_TEST", server.into())];
-    if !run.has(Part::First) {
-        variables.push(("HISTORY_CHECKER", profile.build("trefoil-sim")?.into()));
-    }
-    Ok(variables)
+    Ok([
+        ("SERVER_KIND", kind.into()),
+        ("SERVER_UNDER_TEST", server.into()),
+        ("HISTORY_CHECKER", folder.join("trefoil-sim").into()),
+    ])
 }
 
 /// Tests with the marker `timing` get a second pass with less load, even if the first one fails.
@@ -67,11 +78,16 @@ pub(super) fn run(run: &Run<'_>) -> Result<Tally> {
         println!("Running the client tests against Valkey, NOT against Trefoil");
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let variables = build(run)?;
+    // The scheduler has built them, and another step now holds cargo's lock.
+    if !run.options.is_scheduled() {
+        build(run)?;
+    }
+    let variables = programs(run)?;
     let pass = |(markers, workers_per_core): (&str, usize)| {
         let workers = (cores * workers_per_core).min(WORKERS_MAX);
         let mut command = pytest_for(run.options)?;
         command.args(["-m", markers, "-n", &workers.to_string(), "--dist", "loadfile"]);
+        command.arg("--in-memory");
         match run.parts {
             [Part::Changed] => command.arg("--tier=second").args(&run.changes.client_tests),
             _ => command.arg(format!("--tier={}", run.name())).arg("tests/clients"),

@@ -6,10 +6,12 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{self, Command};
+use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use clap::ValueEnum as _;
 
 use super::Run;
 use super::clients::Against;
@@ -17,28 +19,29 @@ use super::costs::{self, Costs};
 use super::steps::Step;
 use crate::workspace;
 
-/// Steps that run one after another. A failure ends the lane, except in the last stage, whose
-/// steps are independent.
-type Lane = &'static [Step];
-
-/// The lanes of a stage run at the same time. A stage starts when the previous one has passed.
+/// The steps that must have ended before a step starts. If one fails, only its successors are left
+/// out, and none if it has run tests.
 ///
-/// Tests on real processes mostly wait for timers, so computation fills the cores meanwhile. All
-/// compiling comes before them, because it holds cargo's lock and its writes delay the nodes'
-/// fsyncs. Missing tools are reported before the build.
-const STAGES: &[&[Lane]] = &[
-    &[&[Step::Peers], &[Step::Tidy, Step::Fmt, Step::Clippy]],
-    &[&[Step::Lint], &[Step::Build]],
-    &[
-        &[Step::Clients, Step::Realtime, Step::Chaos],
-        &[Step::Test, Step::Sweep],
-        &[Step::Shuttle],
-        &[Step::Book],
-    ],
-];
+/// The tests on real processes wait for timers, so they start as early as they can, and the steps
+/// of [`BACKGROUND`] use the CPU time that they leave. They run one after another, because they are
+/// sensitive to load.
+fn predecessors(step: Step) -> &'static [Step] {
+    match step {
+        Step::Peers | Step::Tidy => &[],
+        Step::Fmt => &[Step::Tidy],
+        Step::Clippy => &[Step::Fmt],
+        Step::Lint => &[Step::Peers],
+        Step::Server => &[Step::Lint, Step::Clippy],
+        Step::Build | Step::Clients | Step::Book => &[Step::Server],
+        Step::Test | Step::Shuttle => &[Step::Build],
+        Step::Sweep => &[Step::Test],
+        Step::Realtime => &[Step::Build, Step::Clients],
+        Step::Chaos => &[Step::Realtime],
+    }
+}
 
 /// Steps that use no real timers, and so run at the lowest priority.
-const BACKGROUND: [Step; 3] = [Step::Test, Step::Shuttle, Step::Sweep];
+const BACKGROUND: [Step; 4] = [Step::Build, Step::Test, Step::Shuttle, Step::Sweep];
 
 /// The file beside the logs to which the steps append their costs.
 const COSTS: &str = "costs.tsv";
@@ -58,37 +61,31 @@ pub(super) fn run(chosen: &[Step], run: &Run<'_>, start: Instant) -> Result<(Vec
     let logs = workspace::root().join(run.logs());
     fs::create_dir_all(&logs)?;
     File::create(logs.join(COSTS))?;
-    let outcomes = run_stages(chosen, |step| run_step(step, run, &logs, start))?;
+    let outcomes = run_in_order(chosen, |step| run_step(step, run, &logs, start))?;
     Ok((outcomes, Costs::parse(&fs::read_to_string(logs.join(COSTS))?)?))
 }
 
-fn run_stages(
+/// Returns the outcomes in the order of [`Step`].
+fn run_in_order(
     chosen: &[Step],
     run_step: impl Fn(Step) -> Result<Outcome> + Sync,
 ) -> Result<Vec<Outcome>> {
-    let run_lane = |lane: Lane, is_last_stage: bool| -> Result<Vec<Outcome>> {
-        let mut outcomes: Vec<Outcome> = Vec::new();
-        for step in lane.iter().filter(|step| chosen.contains(step)) {
-            if is_last_stage || outcomes.iter().all(|outcome| outcome.passed) {
-                outcomes.push(run_step(*step)?);
-            }
+    let steps = Step::value_variants();
+    // Set when a step has ended or is left out: whether its successors may run.
+    let verdicts = Vec::from_iter(steps.iter().map(|_| OnceLock::new()));
+    let take_turn = |step: Step| {
+        let mut may_run = predecessors(step).iter().all(|it| *verdicts[*it as usize].wait());
+        let outcome = (may_run && chosen.contains(&step)).then(|| run_step(step));
+        if let Some(outcome) = &outcome {
+            may_run = outcome.as_ref().is_ok_and(|it| it.passed || step.runs_tests());
         }
-        Ok(outcomes)
+        verdicts[step as usize].get_or_init(|| may_run);
+        outcome
     };
-    let mut outcomes = Vec::new();
-    for stage in STAGES {
-        let is_last = STAGES.last() == Some(stage);
-        let lanes: Result<Vec<_>> = thread::scope(|scope| {
-            let lanes: Vec<_> =
-                stage.iter().map(|lane| scope.spawn(|| run_lane(lane, is_last))).collect();
-            lanes.into_iter().map(|lane| lane.join().expect("a lane does not panic")).collect()
-        });
-        outcomes.extend(lanes?.into_iter().flatten());
-        if outcomes.iter().any(|outcome| !outcome.passed) {
-            break;
-        }
-    }
-    Ok(outcomes)
+    thread::scope(|scope| {
+        let threads = Vec::from_iter(steps.iter().map(|step| scope.spawn(|| take_turn(*step))));
+        threads.into_iter().filter_map(|it| it.join().expect("a step does not panic")).collect()
+    })
 }
 
 fn run_step(step: Step, run: &Run<'_>, logs: &Path, start: Instant) -> Result<Outcome> {
@@ -115,8 +112,6 @@ fn run_step(step: Step, run: &Run<'_>, logs: &Path, start: Instant) -> Result<Ou
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum;
-
     use super::*;
 
     fn steps_run(chosen: &[Step], failing: Option<Step>) -> Vec<Step> {
@@ -130,14 +125,12 @@ mod tests {
                 output: String::new(),
             })
         };
-        run_stages(chosen, run).unwrap().iter().map(|outcome| outcome.step).collect()
+        run_in_order(chosen, run).unwrap().iter().map(|outcome| outcome.step).collect()
     }
 
     #[test]
     fn every_step_runs_exactly_once() {
-        let mut run = steps_run(Step::value_variants(), None);
-        run.sort_by_key(|step| *step as usize);
-        assert_eq!(run, Step::value_variants());
+        assert_eq!(steps_run(Step::value_variants(), None), Step::value_variants());
     }
 
     #[test]
@@ -146,9 +139,9 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_stops_its_lane_and_later_stages() {
+    fn a_failure_stops_the_steps_after_it() {
         let run = steps_run(Step::value_variants(), Some(Step::Fmt));
-        assert_eq!(run, [Step::Peers, Step::Tidy, Step::Fmt]);
+        assert_eq!(run, [Step::Peers, Step::Tidy, Step::Fmt, Step::Lint]);
     }
 
     #[test]

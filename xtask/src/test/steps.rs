@@ -44,7 +44,9 @@ pub(super) enum Step {
     Lint,
     /// cargo clippy, warnings denied
     Clippy,
-    /// Build the server and the Rust tests
+    /// Build the programs that the client tests start
+    Server,
+    /// Build the Rust tests
     Build,
     /// Rust tests that only compute: unit tests, property tests and simulations
     Test,
@@ -79,7 +81,7 @@ impl Step {
     /// Whether a part of the suite has this step.
     pub(super) fn is_in(self, part: Part) -> bool {
         match self {
-            Step::Peers | Step::Build | Step::Test | Step::Clients => true,
+            Step::Peers | Step::Server | Step::Build | Step::Test | Step::Clients => true,
             Step::Tidy | Step::Fmt => part == Part::First,
             Step::Lint | Step::Clippy | Step::Realtime => {
                 matches!(part, Part::Changed | Part::Second)
@@ -88,6 +90,12 @@ impl Step {
             Step::Chaos => matches!(part, Part::Second | Part::Slice(_)),
             Step::Sweep => matches!(part, Part::Slice(_)),
         }
+    }
+
+    /// Whether it runs tests. The other steps prepare for them, or check the source.
+    pub(super) fn runs_tests(self) -> bool {
+        use Step::{Book, Chaos, Clients, Realtime, Shuttle, Sweep, Test};
+        matches!(self, Test | Realtime | Shuttle | Book | Clients | Chaos | Sweep)
     }
 
     /// Runs the step. Steps that run tests return their counts.
@@ -110,6 +118,7 @@ impl Step {
                 let arguments = ["clippy", "--locked", "--workspace", "--all-targets", "--"];
                 workspace::run(cargo(&arguments).args(["-D", "warnings"]))?;
             }
+            Step::Server => clients::build(run)?,
             Step::Build => build(run)?,
             Step::Test => return rust::run(run, Kind::Computing).map(Some),
             Step::Realtime => return rust::run(run, Kind::Realtime).map(Some),
@@ -173,10 +182,9 @@ fn lint(options: &Options) -> Result<()> {
     })
 }
 
-/// Builds all that the later steps run, so that no compiler disturbs a test.
+/// Builds all that the later steps run, so that none of them waits for cargo.
 fn build(run: &Run<'_>) -> Result<()> {
     rust::build(run)?;
-    clients::build(run)?;
     if run.has_step(Step::Chaos) {
         Profile::Checked.build("trefoil-lab")?;
     }
