@@ -52,8 +52,6 @@ const LINK_TOKEN_OFFSET: usize = 2;
 const SOCKETS_MAX: usize = 512;
 /// The poll timeout while a link has input that the driver has no buffer space for.
 const BUFFER_FULL_WAIT: Duration = Duration::from_millis(1);
-/// The time that a closing link has to send its remaining output, which is then discarded.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The inputs from which the peers thread builds its replication driver.
 pub(crate) struct PeersParts {
@@ -163,11 +161,9 @@ impl Links {
                 }
             }
         }
-        let closing = self.sockets.values().filter_map(|socket| socket.closes_by);
-        let closing = closing.chain(self.lingering.deadline()).min();
         [
             crowded.then_some(BUFFER_FULL_WAIT),
-            closing.map(|by| by.saturating_duration_since(Instant::now())),
+            self.lingering.deadline().map(|by| by.saturating_duration_since(Instant::now())),
             self.peers.deadline().map(|by| Duration::from_millis(by.saturating_sub(now_ms))),
         ]
         .into_iter()
@@ -280,11 +276,8 @@ impl Links {
             };
             let written = socket.write(out, &self.traffic.replication);
             unsent_bytes += socket.from.map_or(0, |_| out.unsent().len() as u64);
-            let is_over = out.is_closing() && socket.has_sent(out);
-            if out.is_closing() {
-                socket.closes_by.get_or_insert(now + CLOSE_TIMEOUT);
-            }
-            if written.is_err() || is_over || socket.closes_by.is_some_and(|by| by <= now) {
+            socket.is_closing = out.is_closing();
+            if written.is_err() || (out.is_closing() && socket.has_sent(out)) {
                 done.push(link);
             }
         }

@@ -2,7 +2,6 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use mio::net::TcpStream;
 use trefoil_log::FsDisk;
@@ -31,8 +30,8 @@ pub(super) struct Socket {
     /// Set when the input has ended. The driver processes the received bytes before the link
     /// closes.
     end: Option<End>,
-    /// Set when the driver closes the link: the time after which unsent output is discarded.
-    pub(super) closes_by: Option<Instant>,
+    /// The driver has closed the link, which now only sends its remaining output.
+    pub(super) is_closing: bool,
 }
 
 /// The reason why a link's input has ended.
@@ -53,7 +52,7 @@ impl Socket {
             ends: false,
             has_received: from.is_some(),
             end: None,
-            closes_by: None,
+            is_closing: false,
         }
     }
 
@@ -65,7 +64,7 @@ impl Socket {
 
     /// Whether there may be more input, and the link is still open for it.
     pub(super) fn is_readable(&self) -> bool {
-        self.readable && self.end.is_none() && self.closes_by.is_none()
+        self.readable && self.end.is_none() && !self.is_closing
     }
 
     pub(super) fn has_ended(&self) -> bool {

@@ -10,6 +10,10 @@ use crate::peers::compression::Compressor;
 /// A link is not read while this many received bytes are unprocessed.
 const UNREAD_MAX: usize = 16 << 20;
 
+/// The time that a closing link has to send its remaining output, which is then discarded. A silent
+/// connection never takes it, and a follower dials again only once its link is gone.
+const CLOSE_TIMEOUT_MS: u64 = 5_000;
+
 /// The receive buffer and handshake state of a link.
 pub(super) struct Inbound {
     pub(super) reader: FrameReader,
@@ -92,6 +96,8 @@ pub struct Outbound {
     held: usize,
     /// The link closes once these bytes are sent.
     closing: bool,
+    /// When a closing link is given up.
+    closes_by_ms: Option<u64>,
     /// Whether to compress records and chunks for a follower.
     pub(super) compresses: bool,
     pub(super) compressor: Compressor,
@@ -157,6 +163,12 @@ impl Outbound {
         self.closing
     }
 
+    /// Whether the link has been closing for too long. The first call after [`Self::close`] starts
+    /// the timer, and the driver's periodic report causes the later ones.
+    pub(super) fn is_overdue(&mut self, now_ms: u64) -> bool {
+        self.closing && *self.closes_by_ms.get_or_insert(now_ms + CLOSE_TIMEOUT_MS) <= now_ms
+    }
+
     pub(super) fn close(&mut self) {
         self.closing = true;
         self.release();
@@ -219,5 +231,15 @@ mod tests {
         assert!(out.unsent().is_empty());
         out.close();
         assert_eq!(out.unsent(), [1, 2]);
+    }
+
+    #[test]
+    fn only_a_closing_link_runs_out_of_time() {
+        let mut out = Outbound::default();
+        assert!(!out.is_overdue(0) && !out.is_overdue(60_000));
+        out.close();
+        let overdue =
+            [0, CLOSE_TIMEOUT_MS - 1, CLOSE_TIMEOUT_MS].map(|it| out.is_overdue(it + 60_000));
+        assert_eq!(overdue, [false, false, true]);
     }
 }

@@ -333,7 +333,8 @@ impl<D: Disk> Peers<D> {
         if self.is_too_old(link) {
             return None;
         }
-        self.outbound.get_mut(&link)
+        let out = self.outbound.get_mut(&link)?;
+        if out.is_overdue(self.now_ms) { None } else { Some(out) }
     }
 
     /// All links.
