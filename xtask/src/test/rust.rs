@@ -95,9 +95,10 @@ impl Executable {
         let cpu = costs::cpu_time()?;
         println!("\n{name}: {}", self.path.file_name().unwrap_or_default().display());
         command.envs(run.has(Part::First).then_some(("PROPTEST_CASES", FIRST_TIER_CASES)));
-        let tally = tally::run_cargo_test(command.arg("--exact").args(tests), name)?;
-        ensure!(tally.total() == tests.len() as u64, "{name} has {} tests: {tally}", tests.len());
+        let result = tally::run_cargo_test(command.arg("--exact").args(tests), name);
         costs::record_test(&format!("the Rust tests of {name}"), started.elapsed(), cpu)?;
+        let tally = result?;
+        ensure!(tally.total() == tests.len() as u64, "{name} has {} tests: {tally}", tests.len());
         tally.check_ignored(run.options.requires_all())
     }
 }
