@@ -96,9 +96,10 @@ impl Options {
     }
 
     fn includes(&self, step: Step) -> bool {
-        let is_needed = step == Step::Server && self.only.contains(&Step::Clients);
-        let is_chosen = self.only.is_empty() || self.only.contains(&step) || is_needed;
-        is_chosen && !self.skip.contains(&step)
+        if step == Step::Server && self.includes(Step::Clients) {
+            return true;
+        }
+        !self.skip.contains(&step) && (self.only.is_empty() || self.only.contains(&step))
     }
 }
 

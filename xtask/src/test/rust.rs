@@ -10,7 +10,6 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::not_run::can_run;
-use super::steps::Step;
 use super::tally::{self, Tally};
 use super::tiers::{Part, RustTiers};
 use super::{Run, costs};
@@ -161,8 +160,9 @@ pub(super) fn run(run: &Run<'_>, kind: Kind) -> Result<Tally> {
             (_, own) => run.has(own),
         });
         let is_realtime = REALTIME_CRATES.contains(&executable.crate_name());
+        let is_placed = |test: &String| tiers.part_of(&executable.qualify(test)) == Part::Second;
         ensure!(
-            !is_realtime || tests.is_empty() || run.has_step(Step::Realtime),
+            !is_realtime || tests.iter().all(is_placed),
             "the tests of {} use real timers, so they must stay in the second tier",
             executable.crate_name()
         );

@@ -4,6 +4,7 @@
 //! is printed when it ends, so that the output of two steps never mixes.
 
 use std::fs::{self, File};
+use std::mem::DropGuard;
 use std::path::Path;
 use std::process::{self, Command};
 use std::sync::OnceLock;
@@ -74,12 +75,16 @@ fn run_in_order(
     // Set when a step has ended or is left out: whether its successors may run.
     let verdicts = Vec::from_iter(steps.iter().map(|_| OnceLock::new()));
     let take_turn = |step: Step| {
-        let mut may_run = predecessors(step).iter().all(|it| *verdicts[*it as usize].wait());
-        let outcome = (may_run && chosen.contains(&step)).then(|| run_step(step));
-        if let Some(outcome) = &outcome {
-            may_run = outcome.as_ref().is_ok_and(|it| it.passed || step.runs_tests());
+        // A guard, so that the successors stop waiting even if the step panics.
+        let mut verdict = DropGuard::new(false, |it| _ = verdicts[step as usize].set(it));
+        if !predecessors(step).iter().all(|it| *verdicts[*it as usize].wait()) {
+            return None;
         }
-        verdicts[step as usize].get_or_init(|| may_run);
+        let outcome = chosen.contains(&step).then(|| run_step(step));
+        *verdict = match &outcome {
+            Some(outcome) => outcome.as_ref().is_ok_and(|it| it.passed || step.runs_tests()),
+            None => true,
+        };
         outcome
     };
     thread::scope(|scope| {
@@ -150,6 +155,12 @@ mod tests {
             steps_run(&[Step::Peers, Step::Lint, Step::Build], Some(Step::Peers)),
             [Step::Peers]
         );
+    }
+
+    #[test]
+    #[should_panic(expected = "a step does not panic")]
+    fn a_panic_ends_the_run() {
+        _ = run_in_order(Step::value_variants(), |step| panic!("{step} cannot print"));
     }
 
     #[test]
