@@ -109,8 +109,8 @@ impl KeyspacePolicy {
         }
     }
 
-    /// Keeps the stored `acks` of a default policy as the previous release computes and uses it,
-    /// because all members must reach the same state.
+    /// Keeps the stored `acks` of a default policy as every release computes it, because all
+    /// members must reach the same state.
     pub(super) fn on_members(&mut self, data: usize) {
         if self.origin == PolicyOrigin::Default && data >= 3 && self.acks.acks == Acks::Async {
             self.acks.acks = Acks::SemiSync(1);

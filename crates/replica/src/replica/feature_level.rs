@@ -287,7 +287,7 @@ impl Replica {
     }
 
     /// Whether a starting node must not accept clients yet. In the multi-leader and leaderless
-    /// modes, the level decides how ordinary writes expire and fail over.
+    /// modes, a level can change how ordinary writes are ordered and merged.
     #[must_use]
     pub fn awaits_first_level(&self, now_ms: u64) -> bool {
         self.topology().merges() && self.feature_level.outlook(now_ms) == Outlook::Rising
