@@ -44,10 +44,10 @@ fn search_limit(topology: Topology) -> u64 {
 /// The seeds that last supplied the rare events. The test's output names new ones.
 fn rare_seeds(topology: Topology) -> &'static [u64] {
     match topology {
-        Topology::Manual => &[132],
+        Topology::Manual => &[63],
         Topology::Managed => &[203],
         Topology::Sharded => &[16],
-        Topology::Regions => &[39, 8, 10, 31],
+        Topology::Regions => &[39, 8, 10, 43],
         Topology::Leaderless => &[10, 8, 17, 24],
         Topology::Pair | Topology::Zones => &[],
     }
@@ -365,27 +365,27 @@ detects! {
     detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 2, ["state is history"];
     detects_a_skipped_set_removal: Manual, SetRemovalLost, 2, ["state is history"];
     detects_a_skipped_score: Manual, ScoreLost, 1, ["state is history"];
-    detects_replies_without_a_lease: Managed, LeaseNotChecked, 7, ["P9: lease"];
-    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 1, ["P9: epoch"];
+    detects_replies_without_a_lease: Managed, LeaseNotChecked, 10, ["P9: lease"];
+    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 3, ["P9: epoch"];
     detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 2, ["P3/P4"];
     detects_a_leader_that_leaves_its_follower_electable: Pair, AloneTooEarly, 1, ["P3/P4"];
-    detects_a_default_read_without_a_probe: Pair, NoReadIndex, 12, ["P6"];
-    detects_a_revocation_by_one_voter: Managed, OneVotersView, 26, ["rash revocation"];
-    detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 37, ["P3/P4", "P9"];
-    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 120, ["P3/P4"];
+    detects_a_default_read_without_a_probe: Pair, NoReadIndex, 30, ["P6"];
+    detects_a_revocation_by_one_voter: Managed, OneVotersView, 30, ["rash revocation"];
+    detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 194, ["P3/P4", "P9"];
+    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 8, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 1, ["P9: barrier"];
-    detects_an_unsynced_vote: Managed, VoteNotSynced, 2, ["control log", "agreement"];
-    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 8, ["self-healing", "P9", "P3/P4", "agreement"];
-    detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 129, ["P5: max-loss"];
-    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 7, ["honest errors"];
-    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 61, ["P22: lost"];
-    detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 3, ["P22: INTO repeats"];
+    detects_an_unsynced_vote: Managed, VoteNotSynced, 8, ["control log", "agreement"];
+    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 14, ["self-healing", "P9", "P3/P4", "agreement"];
+    detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 17, ["P5: max-loss"];
+    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 3, ["honest errors"];
+    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 5, ["P22: lost"];
+    detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 2, ["P22: INTO repeats"];
     detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 6, ["convergence: P22: INTO"];
     detects_a_blocked_client_that_is_never_served: Managed, WaiterForgotten, 2, ["convergence: blocking"];
     detects_a_job_that_is_popped_and_dropped: Managed, ServedReplyDropped, 1, ["blocking"];
     detects_an_exec_that_ignores_its_watch: Managed, WatchIgnored, 1, ["WATCH: lost update"];
     detects_an_aborted_exec_that_has_run: Managed, AbortedExecRuns, 1, ["WATCH: trace"];
-    detects_a_long_command_that_overwrites_a_write: Managed, StaleResultAdopted, 7, ["long commands"];
+    detects_a_long_command_that_overwrites_a_write: Managed, StaleResultAdopted, 2, ["long commands"];
     detects_the_eviction_of_a_key_without_a_deadline: Managed, PersistentKeyEvicted, 1, ["eviction"];
     detects_memory_that_stays_above_the_limit: Managed, NoBackgroundEviction, 1, ["convergence: eviction"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 313, ["state is history", "deleted data", "P3/P4"];
@@ -393,7 +393,7 @@ detects! {
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 6, ["one owner"];
-    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 65, ["holdings"];
-    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 12, ["P19: the proxy"];
-    detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 28, ["holdings"];
+    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 17, ["P19: the proxy"];
+    detects_a_lock_without_a_primary: Leaderless, NoPrimary, 3, ["P17"];
 }
