@@ -34,6 +34,8 @@ READY_SECONDS = 60
 # redis-py gives up after 5 seconds, which a loaded machine turns into failures.
 REPLY_SECONDS = 60
 PORT_ATTEMPTS = 5
+# A test of the third tier takes about as long as this many others that start servers.
+THIRD_TIER_COST = 5
 CRASH_LOG = pytest.StashKey()
 
 crashes.watch_processes()
@@ -261,8 +263,10 @@ def pytest_runtest_makereport(item):
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
     # Slow files go first, so that workers finish together. The slow tests are those with servers of their own.
-    slow_tests = collections.Counter(item.path for item in items if "tmp_path" in item.fixturenames)
-    items.sort(key=lambda item: (-slow_tests[item.path], item.path))
+    costs = collections.Counter()
+    for item in items:
+        costs[item.path] += THIRD_TIER_COST if item.get_closest_marker("slow") else "tmp_path" in item.fixturenames
+    items.sort(key=lambda item: (-costs[item.path], item.path))
     for item in items:
         if KIND != "trefoil" and item.get_closest_marker("trefoil"):
             item.add_marker(pytest.mark.skip(reason="of Trefoil's own"))

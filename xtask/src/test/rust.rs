@@ -126,6 +126,8 @@ pub(super) fn build(run: &Run<'_>) -> Result<Vec<Executable>> {
     let tiers = RustTiers::load()?;
     let mut crates = match run.parts {
         [Part::Second, ..] => {
+            // cargo would start the longest compilation last, and end it with the other cores idle.
+            build_with(Profile::Checked, &OPTIMIZED_CRATES.map(package_flag), "--tests")?;
             return build_with(Profile::Checked, &["--workspace".into()], "--tests");
         }
         [Part::Changed] => Vec::from_iter(run.changes.crates.iter().map(String::as_str)),

@@ -184,14 +184,14 @@ fn lint(options: &Options) -> Result<()> {
 
 /// Builds all that the later steps run, so that none of them waits for cargo.
 fn build(run: &Run<'_>) -> Result<()> {
-    rust::build(run)?;
-    if run.has_step(Step::Chaos) {
-        Profile::Checked.build("trefoil-lab")?;
-    }
+    // These use one core, so they come first, while the client tests use the others.
     if run.has_step(Step::Shuttle) {
         rust::build_shuttle()?;
     }
-    Ok(())
+    if run.has_step(Step::Chaos) {
+        Profile::Checked.build("trefoil-lab")?;
+    }
+    rust::build(run).map(drop)
 }
 
 fn chaos(run: &Run<'_>) -> Result<()> {
