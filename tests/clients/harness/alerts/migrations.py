@@ -133,6 +133,7 @@ def restart_beside_a_dead_shard(site: Site) -> Steps:
     last.kill()
     first.kill()
     until(first.start().is_ready, "the restarted node")
+    first.await_gossip(last)
     yield first
     last.start()
     until(lambda: first.ask("DBSIZE") == KEYS, "all keys")
